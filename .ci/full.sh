@@ -184,21 +184,22 @@ gate_processes() { # Five processes each of kv, shards and lease stay linearizab
   step target/debug/openconsensus-nemesis rollouts "${ROLLOUT_SEEDS[@]}"
 }
 
-gate_benchmarks() { # Every benchmark builds and runs, including the comparisons. The figures are not checked.
+gate_benchmarks() { # Every benchmark builds and runs, and overloaded nodes keep their memory limits. No time is checked.
   need_etcd
-  need_rocksdb
   (
     # A separate workspace that shares the target directory.
     cd tests/bench/versus
     export CARGO_TARGET_DIR=../../../target
     step cargo tree --locked >/dev/null
     step cargo fmt --all --check
-    step cargo clippy --workspace --all-targets --features rocksdb -- -D warnings
+    step cargo clippy --workspace --all-targets -- -D warnings
     # The targets that have tests. The smoke run builds the others.
     step cargo test --workspace --lib --bin log_stores --bin openconsensus-schemas
   )
   step tests/bench/run --smoke
-  step tests/bench/run --smoke rocksdb
+  # The smoke run has built this program. Only a durable log lets a follower return.
+  step target/debug/memory --seconds 5
+  step target/debug/memory --seconds 8 --log wal --scenario returning
 }
 
 # Runs the manual's RocksDB program as a user's project in the directory $1: from a git URL, and then from the package.
@@ -248,7 +249,7 @@ END
   cargo run --manifest-path "$1/Cargo.toml"
 }
 
-gate_rocksdb() { # The RocksDB crate passes its lints, its tests and small benchmarks, and works with the features of `rocksdb`, from a git URL and from its package.
+gate_rocksdb() { # The RocksDB crate passes its lints and tests, keeps its limits while a node is replaced, and works with the features of `rocksdb`, from a git URL and from its package.
   local scratch crate=(--manifest-path stores/rocksdb/Cargo.toml --workspace --no-default-features --locked)
   need_rocksdb
   # Outside the repository, whose workspace would claim the user's project.
@@ -266,7 +267,6 @@ gate_rocksdb() { # The RocksDB crate passes its lints, its tests and small bench
   # Another crate of the program may turn on any feature of `rocksdb`. Only this one changes its types.
   step cargo test "${crate[@]}" --features rocksdb/multi-threaded-cf --test it -- --skip conformance::
   step cargo build "${crate[@]}" --bins --examples
-  step target/debug/rocksdb-batches "$scratch/batches" 10
   step target/debug/rocksdb-replace 200 "$scratch/replace"
   step use_rocksdb_features "$scratch/features"
   step use_rocksdb_crate "$scratch"

@@ -1,4 +1,4 @@
-//! Three durable hosts in one process, to measure how groups share a host's memory and throughput.
+//! Three durable hosts in one process, for the test of an idle replica's memory.
 
 mod heap;
 mod network;
@@ -11,28 +11,20 @@ use openconsensus::{Config, GroupId, Host, Raft, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 
 use crate::Failure;
-pub use heap::{IdleHeap, Usage};
 use stores::Stores;
-
-/// The state machines of this group hang at their first command.
-pub const HUNG_GROUP: GroupId = 0;
 
 const ELECTION_TIMEOUT_MS: u64 = 500;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const VALUE_BYTES: usize = 256;
 
 /// Three hosts with a `HostLog` each, stateless state machines and no snapshots. They run until their Tokio runtime is dropped.
-pub struct Hosts {
+struct Hosts {
     hosts: Vec<Host<Kv>>,
 }
 
 impl Hosts {
     /// Starts the hosts with their logs in `directory`.
-    ///
-    /// # Errors
-    ///
-    /// If a log cannot be created.
-    pub async fn start(directory: &Path) -> Result<Self, Failure> {
+    async fn start(directory: &Path) -> Result<Self, Failure> {
         let config = Config {
             election_timeout_ms: ELECTION_TIMEOUT_MS,
             snapshot_after_entries: None,
@@ -50,11 +42,7 @@ impl Hosts {
     }
 
     /// Bootstraps a group on all hosts, and returns its leader, which is on the first host.
-    ///
-    /// # Errors
-    ///
-    /// If the group exists, or the bootstrap times out.
-    pub async fn bootstrap(&self, group: GroupId) -> Result<Raft<Kv>, Failure> {
+    async fn bootstrap(&self, group: GroupId) -> Result<Raft<Kv>, Failure> {
         let raft = self.hosts[0].open(group, 1).await?;
         raft.initialize((1..=3).map(|id| (id, String::new())).collect()).await?;
         raft.wait(WAIT_MAX).leader().await?;
@@ -62,19 +50,10 @@ impl Hosts {
     }
 }
 
-/// A command with a value of `bytes` bytes.
-pub fn put(bytes: usize) -> Command {
-    Command::Put { key: "key".into(), value: vec![7; bytes] }
-}
-
-/// Writes 256 bytes. Retries, since a busy machine can cause elections.
-///
-/// # Errors
-///
-/// The last error, after a minute.
-pub async fn write(raft: &Raft<Kv>) -> Result<(), Failure> {
+/// Writes 256 bytes. Retries for a minute, since a busy machine can cause elections.
+async fn write(raft: &Raft<Kv>) -> Result<(), Failure> {
     let mut failed_at = None;
-    while let Err(error) = raft.write(put(VALUE_BYTES)).await {
+    while let Err(error) = raft.write(Command::Put { key: "key".into(), value: vec![7; VALUE_BYTES] }).await {
         if WAIT_MAX < failed_at.get_or_insert_with(Instant::now).elapsed() {
             return Err(error.into());
         }

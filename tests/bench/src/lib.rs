@@ -31,7 +31,8 @@
 //! ```
 
 mod allocations;
-pub mod hosts;
+#[cfg(test)]
+mod hosts;
 mod link;
 mod lock_file;
 mod machine;

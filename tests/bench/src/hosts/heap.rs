@@ -14,33 +14,29 @@ use crate::{Allocations, Counting, Failure};
 
 /// A load between two idle periods.
 #[derive(Clone, Copy, Debug)]
-pub struct Usage {
+struct Usage {
     /// The number of groups.
-    pub groups: u64,
+    groups: u64,
     /// Clients write to this many groups in turn, and then move on. With 1, writes are batched.
-    pub groups_at_once: u64,
+    groups_at_once: u64,
     /// The number of writes to each group.
-    pub writes: u64,
+    writes: u64,
     /// The number of writes in flight.
-    pub clients: u64,
+    clients: u64,
 }
 
 /// Heap bytes per quiesced replica, without the fixed cost of its host.
 #[derive(Clone, Copy, Debug)]
-pub struct IdleHeap {
+struct IdleHeap {
     /// After the bootstrap.
-    pub fresh_bytes: u64,
+    fresh_bytes: u64,
     /// After the writes.
-    pub used_bytes: u64,
+    used_bytes: u64,
 }
 
 impl Hosts {
     /// Measures new groups. Needs the [`CountingAllocator`](crate::CountingAllocator) and an otherwise idle process.
-    ///
-    /// # Errors
-    ///
-    /// If a group fails, or does not quiesce.
-    pub async fn idle_heap(&self, usage: Usage) -> Result<IdleHeap, Failure> {
+    async fn idle_heap(&self, usage: Usage) -> Result<IdleHeap, Failure> {
         let counting = Allocations::count();
         // Other groups first grow the buffers that belong to the hosts.
         let first = 1 + usage.groups_at_once;

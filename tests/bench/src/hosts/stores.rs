@@ -1,6 +1,6 @@
 //! A `HostLog` with state machines that store nothing, so that all measured memory is the library's.
 
-use std::future::{pending, ready};
+use std::future::ready;
 use std::io;
 use std::path::Path;
 
@@ -10,8 +10,6 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_wal::{HostLog, Identity, OpenError, WalLog, WalOptions};
-
-use super::HUNG_GROUP;
 
 pub(super) struct Stores(HostLog<Kv, PostcardCodec>);
 
@@ -31,7 +29,7 @@ impl Groups<Kv> for Stores {
     }
 
     async fn open(&self, group: GroupId, _id: u64) -> io::Result<(Self::Log, Sink)> {
-        Ok((self.0.group(group).await?, Sink { hangs: group == HUNG_GROUP }))
+        Ok((self.0.group(group).await?, Sink))
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
@@ -40,9 +38,7 @@ impl Groups<Kv> for Stores {
 }
 
 /// Discards commands.
-pub(super) struct Sink {
-    hangs: bool,
-}
+pub(super) struct Sink;
 
 impl RaftStateMachine<Kv> for Sink {
     async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
@@ -50,11 +46,7 @@ impl RaftStateMachine<Kv> for Sink {
     }
 
     async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
-        let commands = batch.commands().count();
-        if self.hangs && 0 < commands {
-            pending::<()>().await;
-        }
-        Ok(vec![Response::Previous(None); commands])
+        Ok(vec![Response::Previous(None); batch.commands().count()])
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {

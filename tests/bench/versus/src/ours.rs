@@ -133,13 +133,6 @@ pub struct Nodes<const APPLY_TASKS: bool = false, const OBSERVED: bool = false> 
     leader: Raft<Types>,
 }
 
-impl Nodes {
-    /// Returns all three nodes.
-    pub fn all(&self) -> impl Iterator<Item = &Raft<Types>> {
-        self.nodes.values()
-    }
-}
-
 impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASKS, OBSERVED> {
     type Client = Raft<Types>;
 

@@ -50,8 +50,6 @@ impl Groups<Kv> for Stores {
 }
 
 /// Executes one request per line of standard input, and responds to each with a number.
-///
-/// `--baseline` sends the same requests to hosts of an earlier commit, so their names must not change.
 #[tokio::main]
 pub(crate) async fn run(id: u64, ports: &[u16]) -> Result<(), Failure> {
     let nodes: BTreeMap<u64, String> =

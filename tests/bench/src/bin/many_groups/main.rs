@@ -11,7 +11,6 @@ mod process;
 mod stalling;
 
 use std::net::TcpListener;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -33,9 +32,6 @@ struct Args {
     /// Number of writing clients per host
     #[arg(long, default_value_t = 128)]
     clients: u64,
-    /// Compare writes and memory with the hosts of this commit, which `tests/bench/build-baseline` has built
-    #[arg(long, value_name = "COMMIT")]
-    baseline: Option<String>,
     /// Run as a host: its id, then the ports of all three hosts
     #[arg(long, hide = true, num_args = 4)]
     host: Vec<u16>,
@@ -57,24 +53,12 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<(), Failure> {
-    let Args { options, groups, clients, baseline, .. } = args;
-    let name = if baseline.is_some() { "baseline" } else { "many_groups" };
-    let mut report = Report::new(name, options).on_disk_of(&std::env::temp_dir())?;
-    let current = std::env::current_exe()?;
+    let Args { options, groups, clients, .. } = args;
+    let mut report = Report::new("many_groups", options).on_disk_of(&std::env::temp_dir())?;
     for groups in options.cases(groups) {
         let load = Load { groups, clients: *clients, duration: options.duration() };
         let case = parameters! { hosts: 3, groups: groups, clients: 3 * *clients };
-        if let Some(commit) = baseline {
-            let earlier = current.with_file_name(format!("many_groups-{commit}"));
-            let ours = Box::new(|_| measure(&current, load, writes_only));
-            let theirs = Box::new(|_| measure(&earlier, load, writes_only));
-            report.compare(case, &mut [("openconsensus", ours), (&format!("commit {commit}"), theirs)])?;
-        } else {
-            report.compare(
-                case,
-                &mut [("openconsensus", Box::new(|_| measure(&current, load, with_faults)))],
-            )?;
-        }
+        report.compare(case, &mut [("openconsensus", Box::new(|_| measure(load)))])?;
     }
     report.finish()
 }
@@ -90,18 +74,14 @@ struct Load {
 /// Starts the host with an id.
 type Start<'a> = &'a dyn Fn(u16) -> Result<Process, Failure>;
 
-/// Runs `scenario` on hosts that are processes of `program`.
-fn measure(
-    program: &Path,
-    load: Load,
-    scenario: fn(Start<'_>, Load) -> Result<Sample, Failure>,
-) -> Result<Sample, Failure> {
+/// Measures one round on new hosts.
+fn measure(load: Load) -> Result<Sample, Failure> {
     let directory = std::env::temp_dir().join(format!("groups-{}", std::process::id()));
     let mut ports = Vec::new();
     for _ in 0..3 {
         ports.push(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
     }
-    let sample = scenario(&|id| Process::start(program, &directory, id, &ports), load);
+    let sample = with_faults(&|id| Process::start(&directory, id, &ports), load);
     std::fs::remove_dir_all(&directory)?;
     sample
 }
@@ -114,19 +94,6 @@ fn bootstrap(start: Start<'_>, groups: u64) -> Result<([Process; 3], u64), Failu
     quiesce(&mut hosts)?;
     let replica_bytes = resident_bytes_of(hosts[0].id())?.saturating_sub(empty) / groups;
     Ok((hosts, replica_bytes))
-}
-
-fn writes_only(start: Start<'_>, Load { groups, clients, duration }: Load) -> Result<Sample, Failure> {
-    let (mut hosts, replica_bytes) = bootstrap(start, groups)?;
-    let cpu = |hosts: &[Process]| {
-        hosts.iter().map(|host| processor_time_of(host.id())).sum::<Result<Duration, _>>()
-    };
-    let before = cpu(&hosts)?;
-    let writes = call_all(&mut hosts, &format!("write {clients} {}", duration.as_millis()))? as f64;
-    Ok(Sample::new()
-        .with("ops_per_s", writes / duration.as_secs_f64())
-        .with("cpu_us", (cpu(&hosts)? - before).as_secs_f64() * 1e6 / writes)
-        .with("idle_replica_kib", replica_bytes as f64 / 1024.0))
 }
 
 fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Result<Sample, Failure> {

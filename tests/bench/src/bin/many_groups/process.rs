@@ -13,10 +13,10 @@ pub(crate) struct Process {
 
 impl Process {
     /// Returns once the host has restarted all of its stored groups.
-    pub(crate) fn start(program: &Path, directory: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
+    pub(crate) fn start(directory: &Path, id: u16, ports: &[u16]) -> Result<Self, Failure> {
         let directory = directory.join(id.to_string());
         std::fs::create_dir_all(&directory)?;
-        let mut command = Command::new(program);
+        let mut command = Command::new(std::env::current_exe()?);
         command
             .arg("--host")
             .arg(id.to_string())
@@ -24,7 +24,7 @@ impl Process {
             .current_dir(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let child = Child::spawn(&mut command).map_err(|error| format!("{}: {error}", program.display()))?;
+        let child = Child::spawn(&mut command)?;
         let mut process = Self { child };
         process.receive()?;
         Ok(process)

@@ -15,9 +15,6 @@
 //! message per batch. Its log store takes ownership of entries, unlike the bundled `MemStorage`, which clones them.
 //! Neither side encodes messages.
 //!
-//! With `--groups`, batches go to many groups in turn, so their state is rarely in the CPU cache. A second case then turns off
-//! commit broadcasts on both sides.
-//!
 //! One bias favours openconsensus: its nodes share one allocation for the entries of a batch. On separate machines each
 //! node would have its own.
 
@@ -53,60 +50,37 @@ struct Args {
     /// Only these command sizes, in bytes
     #[arg(long, value_delimiter = ',')]
     payload: Vec<u64>,
-    /// Write to this many groups round-robin, and name the result `engine_groups`
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    groups: Option<u32>,
     /// Only this contender
     #[arg(long, value_enum)]
     only: Option<Which>,
-    /// Commit this many batches without measuring, for use under an instruction counter
-    #[arg(long)]
-    batches: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Which {
     Openconsensus,
-    /// With commits delayed until the next append
-    OpenconsensusLazyCommit,
     /// One call per command
     RaftRsEach,
     /// All commands in one message
     RaftRsTogether,
-    /// Without commit broadcasts
-    RaftRsLazyCommit,
 }
 
 impl Which {
     fn name(self) -> &'static str {
         match self {
-            Self::Openconsensus | Self::OpenconsensusLazyCommit => "openconsensus",
+            Self::Openconsensus => "openconsensus",
             Self::RaftRsEach => "raft-rs, calls",
             Self::RaftRsTogether => "raft-rs, one message",
-            Self::RaftRsLazyCommit => "raft-rs, no commit broadcast",
         }
     }
 
-    fn group(self, now: Instant, payload_bytes: u64, is_cold: bool) -> Box<dyn Group> {
+    fn group(self, now: Instant, payload_bytes: u64) -> Box<dyn Group> {
         match self {
-            Self::Openconsensus => Box::new(Ours::new(now, payload_bytes, Duration::ZERO, is_cold)),
-            Self::OpenconsensusLazyCommit => Box::new(Ours::new(now, payload_bytes, PAUSE_MAX, is_cold)),
+            Self::Openconsensus => Box::new(Ours::new(now, payload_bytes)),
             Self::RaftRsEach => Box::new(Theirs::new(now, Mode::Each)),
             Self::RaftRsTogether => Box::new(Theirs::new(now, Mode::Together)),
-            Self::RaftRsLazyCommit => Box::new(Theirs::new(now, Mode::LazyCommit)),
         }
     }
 }
-
-/// How followers learn of a commit, and the contenders that work this way.
-type Pairing = (&'static str, &'static [Which]);
-
-const ONE_GROUP: &[Pairing] =
-    &[("broadcast", &[Which::Openconsensus, Which::RaftRsEach, Which::RaftRsTogether])];
-const MANY_GROUPS: &[Pairing] = &[
-    ("broadcast", &[Which::Openconsensus, Which::RaftRsEach]),
-    ("with the next append", &[Which::OpenconsensusLazyCommit, Which::RaftRsLazyCommit]),
-];
 
 const NODES: u64 = 3;
 
@@ -116,7 +90,7 @@ const KEPT_ENTRIES: usize = 65_536;
 /// How many batches are committed while allocations are counted.
 const COUNTED_BATCHES: u64 = 100;
 
-/// The most that time advances between two batches of a group, so that a pause of the process causes no election.
+/// The most that time advances between two batches, so that a pause of the process causes no election.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The totals that a state machine has applied.
@@ -142,30 +116,21 @@ trait Group {
     fn applied(&self) -> Vec<Applied>;
 }
 
-/// The groups of one contender. Their clock stops while another contender runs.
+/// The group of one contender. Its clock stops while another contender runs.
 struct Measured {
-    groups: Vec<Box<dyn Group>>,
+    group: Box<dyn Group>,
     now: Instant,
     template: Vec<u8>,
     batch: u64,
-    /// The number of batches so far, in all groups.
+    /// The number of batches so far.
     batches: u64,
-    /// How many commands a follower may have yet to apply.
-    lag_max: u64,
 }
 
 impl Measured {
-    fn new(which: Which, groups: u32, payload: u64, batch: u64) -> Self {
+    fn new(which: Which, payload: u64, batch: u64) -> Self {
         let now = Instant::now();
-        let is_lazy = matches!(which, Which::OpenconsensusLazyCommit | Which::RaftRsLazyCommit);
-        let mut measured = Self {
-            groups: (0..groups).map(|_| which.group(now, payload, 1 < groups)).collect(),
-            now,
-            template: vec![7; payload as usize],
-            batch,
-            batches: 0,
-            lag_max: if is_lazy { batch } else { 0 },
-        };
+        let mut measured =
+            Self { group: which.group(now, payload), now, template: vec![7; payload as usize], batch, batches: 0 };
         // Warm up, so that queues have grown before the measurement.
         measured.run(|batches, _| batches * batch < KEPT_ENTRIES as u64 / 4);
         measured
@@ -173,26 +138,20 @@ impl Measured {
 
     /// Commits batches while `should_continue(batches, elapsed)` holds. Returns the number of commands.
     fn run(&mut self, should_continue: impl Fn(u64, Duration) -> bool) -> u64 {
-        let step_max = PAUSE_MAX / self.groups.len() as u32;
         let (start, mut elapsed, before) = (Instant::now(), Duration::ZERO, self.batches);
         while should_continue(self.batches - before, elapsed) {
-            let turn = self.batches as usize % self.groups.len();
-            self.groups[turn].commit(self.now, &self.template, self.batch);
+            self.group.commit(self.now, &self.template, self.batch);
             self.batches += 1;
             let previous = std::mem::replace(&mut elapsed, start.elapsed());
-            self.now += (elapsed - previous).min(step_max);
+            self.now += (elapsed - previous).min(PAUSE_MAX);
         }
         (self.batches - before) * self.batch
     }
 
     fn assert_applied(&self) {
-        for (turn, group) in (0..).zip(&self.groups) {
-            let commands = self.batches.saturating_sub(turn).div_ceil(self.groups.len() as u64) * self.batch;
-            for (applied, lag_max) in group.applied().iter().zip([0, self.lag_max, self.lag_max]) {
-                let expected = commands.saturating_sub(lag_max)..=commands;
-                assert!(expected.contains(&applied.commands), "{applied:?}, expected {expected:?}");
-                assert_eq!(applied.bytes, applied.commands * self.template.len() as u64);
-            }
+        let commands = self.batches * self.batch;
+        for applied in self.group.applied() {
+            assert_eq!(applied, Applied { commands, bytes: commands * self.template.len() as u64 });
         }
     }
 
@@ -219,36 +178,21 @@ fn command(template: &[u8]) -> Bytes {
 
 fn main() -> Result<(), Failure> {
     let args = Args::parse();
-    let (name, pairings, count) = match args.groups {
-        Some(groups) => ("engine_groups", MANY_GROUPS, if args.options.smoke { 10 } else { groups }),
-        None => ("engine", ONE_GROUP, 1),
-    };
-    let mut report = Report::new(name, &args.options).version("raft", &version_of("raft"));
+    let mut report = Report::new("engine", &args.options).version("raft", &version_of("raft"));
     let time = args.options.duration();
     for payload in args.options.cases(or(&args.payload, &[16, 256])) {
         for batch in args.options.cases(or(&args.batch, &[1, 16, 256, 1024])) {
-            for (commits, all) in pairings {
-                let which = all.iter().filter(|which| args.only.is_none_or(|only| only == **which));
-                let groups = which.map(|which| (which.name(), Measured::new(*which, count, payload, batch)));
-                if let Some(exactly) = args.batches {
-                    groups.for_each(|(_, mut group)| {
-                        group.run(|batches, _| batches < exactly);
-                        group.assert_applied();
-                    });
-                    continue;
-                }
-                let contenders =
-                    groups.map(|(name, mut group)| (name, Box::new(move |_| Ok(group.measure(time))) as _));
-                let mut contenders: Vec<Contender<'_>> = contenders.collect();
-                let case = parameters! { groups: u64::from(count), commits: *commits, payload_bytes: payload, batch: batch };
-                report.compare(case, &mut contenders)?;
-            }
+            let wanted = Which::value_variants().iter().filter(|it| args.only.is_none_or(|only| only == **it));
+            let contenders = wanted.map(|which| {
+                let mut group = Measured::new(*which, payload, batch);
+                (which.name(), Box::new(move |_| Ok(group.measure(time))) as _)
+            });
+            let mut contenders: Vec<Contender<'_>> = contenders.collect();
+            report.compare(parameters! { payload_bytes: payload, batch: batch }, &mut contenders)?;
         }
     }
-    if args.batches.is_none() {
-        report.finish()?;
-        print_ratios(&report);
-    }
+    report.finish()?;
+    print_ratios(&report);
     Ok(())
 }
 
@@ -256,7 +200,7 @@ fn main() -> Result<(), Failure> {
 fn print_ratios(report: &Report) {
     for case in &report.cases {
         let ratio = |theirs: Which| case.ratio(Which::Openconsensus.name(), theirs.name(), "cpu_ns");
-        let ratios = [Which::RaftRsEach, Which::RaftRsTogether, Which::RaftRsLazyCommit];
+        let ratios = [Which::RaftRsEach, Which::RaftRsTogether];
         let ratios = ratios.into_iter().filter_map(|theirs| Some((theirs, ratio(theirs)?)));
         // The ratio is our time over theirs, so their fastest mode has the highest ratio.
         let closest = ratios.max_by(|(_, one), (_, other)| one.median.total_cmp(&other.median));

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use openconsensus::engine::{Effects, Engine, Input, LogWrite, Recovered, Reply, RequestId};
@@ -25,7 +25,7 @@ impl TypeConfig for App {
     }
 }
 
-/// Shared by all groups, as in a worker.
+/// Shared by the engines, as in a worker.
 #[derive(Default)]
 struct Buffers {
     effects: Effects<App>,
@@ -103,13 +103,11 @@ impl Node {
 
 pub(crate) struct Ours {
     nodes: Vec<Node>,
-    /// Other groups run between its commits, and evict it from the CPU cache.
-    is_cold: bool,
 }
 
 impl Ours {
     /// A group that has elected its leader.
-    pub(crate) fn new(now: Instant, payload_bytes: u64, commit_delay: Duration, is_cold: bool) -> Self {
+    pub(crate) fn new(now: Instant, payload_bytes: u64) -> Self {
         let entry_bytes = Entry::<App>::OVERHEAD_BYTES + payload_bytes;
         let config = Config {
             snapshot_after_entries: None,
@@ -128,7 +126,7 @@ impl Ours {
             logged: 0,
             applied: Applied::default(),
         };
-        let mut group = Self { nodes: (1..=NODES).map(node).collect(), is_cold };
+        let mut group = Self { nodes: (1..=NODES).map(node).collect() };
         let nodes = (1..=NODES).map(|id| (id, ())).collect();
         group.step(
             0,
@@ -142,7 +140,6 @@ impl Ours {
             NODES,
             "every node must be a voter"
         );
-        group.nodes[0].engine.delay_commits(commit_delay);
         group
     }
 
@@ -160,9 +157,6 @@ impl Ours {
 impl Group for Ours {
     fn commit(&mut self, now: Instant, template: &[u8], batch: u64) {
         for slot in 0..self.nodes.len() {
-            if self.is_cold {
-                self.nodes[slot].engine.prefetch();
-            }
             if self.nodes[slot].engine.next_deadline().is_some_and(|deadline| deadline <= now) {
                 self.step(slot, now, Input::Timeout);
             }

@@ -15,8 +15,6 @@ pub(crate) enum Mode {
     Each,
     /// All in one message.
     Together,
-    /// As `Each`, with `skip_bcast_commit`: followers learn of a commit from the next append or heartbeat.
-    LazyCommit,
 }
 
 struct Node {
@@ -56,7 +54,6 @@ impl Theirs {
                 check_quorum: true,
                 pre_vote: true,
                 batch_append: true,
-                skip_bcast_commit: mode == Mode::LazyCommit,
                 ..Config::default()
             };
             let raw = RawNode::new(&config, Log::new(&voters, KEPT_ENTRIES), &logger)
@@ -105,7 +102,7 @@ impl Group for Theirs {
         }
         let leader = &mut self.nodes[0].raw;
         match self.mode {
-            Mode::Each | Mode::LazyCommit => {
+            Mode::Each => {
                 for _ in 0..batch {
                     let data = template.to_vec();
                     leader.propose(vec![], data).expect("node 1 is the leader");

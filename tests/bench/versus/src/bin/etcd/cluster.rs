@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kv::client::{Client, ClientOptions};
 use kv::process::{Process, free_addresses, tail};
 
-use openconsensus_bench::{Failure, Link, processor_time_of, written_bytes_of};
+use openconsensus_bench::{Failure, processor_time_of, written_bytes_of};
 
 use crate::calls::{self, Connection, Side};
 
@@ -65,32 +65,17 @@ pub(crate) struct Used {
 }
 
 impl Cluster {
-    /// Unless `round_trip` is zero, the nodes reach each other through proxies that add it.
-    pub(crate) async fn start(
-        program: &Program,
-        directory: &Path,
-        round_trip: Duration,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn start(program: &Program, directory: &Path) -> Result<Self, Failure> {
         fs::create_dir_all(directory)?;
         let addresses: Vec<_> = free_addresses(2 * NODES)?.iter().map(ToString::to_string).collect();
         let (addresses, peers) = addresses.split_at(NODES);
-        let link = Link { delay: round_trip / 2, bytes_per_second: None };
-        let route = |address: &String| {
-            if round_trip.is_zero() {
-                Ok(address.clone())
-            } else {
-                link.to(address.clone()).map(|proxy| proxy.to_string())
-            }
-        };
-        let listening = if program.side == Side::Kv { addresses } else { peers };
-        let routes: Vec<_> = listening.iter().map(route).collect::<Result<_, _>>()?;
         let mut processes = Vec::new();
         for number in 0..NODES {
             let name = format!("node-{}", number + 1);
             let data = directory.join(&name);
             let args = match program.side {
-                Side::Kv => kv_args(number, addresses, &routes, &data),
-                Side::Etcd => etcd_args(number, addresses, peers, &routes, &data),
+                Side::Kv => kv_args(number, addresses, &data),
+                Side::Etcd => etcd_args(number, addresses, peers, &data),
             };
             let mut process = Process::new(&program.path, directory.join(format!("{name}.log")));
             process.start(&[program.prefix.clone(), args, program.suffix.clone()].concat())?;
@@ -182,7 +167,7 @@ pub(crate) fn with_logs(error: &Failure, processes: &[Process]) -> Failure {
     format!("{error}\n{}", tails.collect::<Vec<_>>().join("\n")).into()
 }
 
-fn kv_args(number: usize, addresses: &[String], routes: &[String], data: &Path) -> Vec<OsString> {
+fn kv_args(number: usize, addresses: &[String], data: &Path) -> Vec<OsString> {
     let member = |(id, address): (usize, &String)| format!("{id}={address}");
     let members: Vec<_> = (1..).zip(addresses).map(member).collect();
     let mut args: Vec<OsString> = vec!["serve".into(), "--data-dir".into(), data.into()];
@@ -190,10 +175,6 @@ fn kv_args(number: usize, addresses: &[String], routes: &[String], data: &Path) 
     args.extend(
         ["--id", &id, "--listen", &addresses[number], "--init", &members.join(",")].map(OsString::from),
     );
-    if routes != addresses {
-        let routes: Vec<_> = (1..).zip(routes).filter(|(id, _)| *id != number + 1).map(member).collect();
-        args.extend(["--peer-via", &routes.join(",")].map(OsString::from));
-    }
     args
 }
 
@@ -201,18 +182,17 @@ pub(crate) fn etcd_args(
     number: usize,
     addresses: &[String],
     peers: &[String],
-    routes: &[String],
     data: &Path,
 ) -> Vec<OsString> {
     let url = |address: &str| format!("http://{address}");
-    let members: Vec<_> = (1..).zip(routes).map(|(id, peer)| format!("n{id}={}", url(peer))).collect();
+    let members: Vec<_> = (1..).zip(peers).map(|(id, peer)| format!("n{id}={}", url(peer))).collect();
     let mut args: Vec<OsString> = vec!["--data-dir".into(), data.into()];
     for (option, value) in [
         ("--name", format!("n{}", number + 1)),
         ("--listen-client-urls", url(&addresses[number])),
         ("--advertise-client-urls", url(&addresses[number])),
         ("--listen-peer-urls", url(&peers[number])),
-        ("--initial-advertise-peer-urls", url(&routes[number])),
+        ("--initial-advertise-peer-urls", url(&peers[number])),
         ("--initial-cluster", members.join(",")),
         // etcd keeps every version, so large values would exceed the default of 2 GiB.
         ("--quota-backend-bytes", (8_u64 << 30).to_string()),

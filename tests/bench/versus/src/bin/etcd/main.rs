@@ -21,7 +21,6 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::rc::Rc;
-use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use openconsensus_bench::{Contender, Failure, Options, Parameters, Report, parameters};
@@ -83,8 +82,6 @@ enum Cases {
     Gets,
     /// Merged, batched and large puts, and a fixed offered load
     Loads,
-    /// Puts with a round trip of 2 ms between the nodes
-    Distant,
     /// A steady load on a large state, and then a restart and a replacement
     AtSize,
 }
@@ -95,13 +92,8 @@ impl Cases {
             Self::Puts => "etcd",
             Self::Gets => "etcd_gets",
             Self::Loads => "etcd_loads",
-            Self::Distant => "etcd_distant",
             Self::AtSize => "etcd_at_size",
         }
-    }
-
-    fn round_trip(self) -> Duration {
-        Duration::from_millis(if matches!(self, Self::Distant) { 2 } else { 0 })
     }
 }
 
@@ -154,7 +146,7 @@ fn run(args: &Args) -> Result<(), Failure> {
     for program in &programs {
         let data = directory.path().join(&program.name);
         let cluster =
-            runtime.block_on(unless_interrupted(Cluster::start(program, &data, args.cases.round_trip())))?;
+            runtime.block_on(unless_interrupted(Cluster::start(program, &data)))?;
         eprintln!("{}: processes {:?}", program.name, cluster.ids());
         clusters.push(Rc::new(RefCell::new(cluster)));
     }
@@ -253,7 +245,6 @@ fn loads(args: &Args) -> Vec<(&'static str, Load)> {
             add("put", Operation::Put, &[64], &[4 << 10]);
             add("put", Operation::Put, &[4], &[256 << 10]);
         }
-        Cases::Distant => add("put", Operation::Put, &all_clients, &[128]),
         Cases::AtSize => {}
     }
     loads.retain(|(name, load)| {

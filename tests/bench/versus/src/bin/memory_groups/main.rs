@@ -17,8 +17,6 @@
 
 #![forbid(unsafe_code)]
 
-mod clock;
-mod instructions;
 mod openraft;
 mod ours;
 mod raft_rs;
@@ -29,7 +27,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use openconsensus::{AsyncRuntime, TokioRuntime};
 use openconsensus_bench::{
     Allocations, CountingAllocator, Failure, Options, Report, Sample, Stopwatch, parameters,
 };
@@ -53,12 +50,6 @@ struct Args {
     /// Only these contenders
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Contender>,
-    /// Count instructions with valgrind instead of measuring time
-    #[arg(long)]
-    instructions: bool,
-    /// Run the load of --instructions in this process
-    #[arg(long, hide = true)]
-    counted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,15 +79,6 @@ impl Contender {
             Self::Openraft => round::<openraft::Groups>(groups, work, duration),
         }
     }
-
-    fn counted_load(self, groups: u64, clients: u64) -> Result<(), Failure> {
-        match self {
-            Self::Openconsensus => instructions::load::<ours::Ours<true>>(groups, clients),
-            Self::InlineApply => instructions::load::<ours::Ours<false>>(groups, clients),
-            Self::RaftRs => instructions::load::<raft_rs::RaftRs>(groups, clients),
-            Self::Openraft => Err("openraft does not run on the simulated clock of --instructions".into()),
-        }
-    }
 }
 
 const PAYLOAD_BYTES: u64 = 256;
@@ -110,7 +92,7 @@ trait Hosts: Sized {
     type Leader: Client;
 
     /// Starts the hosts on the current runtime. Returns once every group has a leader and, if supported, has quiesced.
-    fn start(groups: u64, runtime: impl AsyncRuntime) -> impl Future<Output = Result<Self, Failure>>;
+    fn start(groups: u64) -> impl Future<Output = Result<Self, Failure>>;
 
     fn leaders(&self) -> Vec<Self::Leader>;
 
@@ -121,42 +103,7 @@ trait Hosts: Sized {
 }
 
 fn main() -> Result<(), Failure> {
-    let args = Args::parse();
-    if args.counted {
-        args.only.iter().try_for_each(|contender| contender.counted_load(args.groups[0], args.clients[0]))
-    } else if args.instructions {
-        count_instructions(args)
-    } else {
-        measure_time(args)
-    }
-}
-
-/// One round is enough, because the load is deterministic.
-fn count_instructions(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
-    let all = [Contender::Openconsensus, Contender::InlineApply, Contender::RaftRs];
-    let contenders = if only.is_empty() { &all[..] } else { &only };
-    let mut report = Report::new("instructions", &options).version("raft", &version_of("raft"));
-    if options.smoke {
-        // Checks the load without needing valgrind.
-        contenders.iter().try_for_each(|contender| contender.counted_load(10, 4))?;
-        return report.finish();
-    }
-    for groups in groups {
-        for &clients in &clients {
-            let mut samples = Vec::new();
-            for contender in contenders {
-                let argument = contender.to_possible_value().expect("no variant is skipped");
-                let sample =
-                    instructions::count(argument.get_name(), groups, clients, &std::env::temp_dir())?;
-                samples.push((contender.name().into(), vec![sample]));
-            }
-            report.add(parameters! { groups: groups, clients: clients }, samples);
-        }
-    }
-    report.finish()
-}
-
-fn measure_time(Args { options, groups, clients, only, .. }: Args) -> Result<(), Failure> {
+    let Args { options, groups, clients, only } = Args::parse();
     let mut report = Report::new("memory_groups", &options)
         .version("raft", &version_of("raft"))
         .version("openraft", &version_of("openraft"));
@@ -181,7 +128,7 @@ fn measure_time(Args { options, groups, clients, only, .. }: Args) -> Result<(),
 fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let counting = Allocations::count();
-    let hosts = runtime.block_on(H::start(groups, TokioRuntime))?;
+    let hosts = runtime.block_on(H::start(groups))?;
     let kept_bytes = counting.stop().kept_bytes();
     let watch = Stopwatch::start();
     std::thread::sleep(duration);

@@ -2,7 +2,6 @@
 
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
-use openconsensus::AsyncRuntime;
 use openconsensus_bench::Failure;
 use openconsensus_versus::load::Cluster;
 use openconsensus_versus::openraft_nodes::Nodes;
@@ -20,7 +19,7 @@ pub(crate) struct Groups(Vec<Nodes>);
 impl Hosts for Groups {
     type Leader = <Nodes as Cluster>::Client;
 
-    async fn start(groups: u64, _runtime: impl AsyncRuntime) -> Result<Self, Failure> {
+    async fn start(groups: u64) -> Result<Self, Failure> {
         let started = stream::iter(0..groups).map(|_| Nodes::start(HEARTBEAT_INTERVAL_MS));
         Ok(Self(started.buffered(STARTED_AT_ONCE).try_collect().await?))
     }

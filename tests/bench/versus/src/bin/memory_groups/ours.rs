@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use openconsensus::{
-    AnyError, AsyncRuntime, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, Raft, RaftNetwork, SnapshotStream,
+    AnyError, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message,
+    NetworkError, Raft, RaftNetwork, SnapshotStream, TokioRuntime,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -79,7 +79,7 @@ pub(crate) struct Ours<const APPLY_TASKS: bool> {
 impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
     type Leader = Raft<Types>;
 
-    async fn start(groups: u64, runtime: impl AsyncRuntime) -> Result<Self, Failure> {
+    async fn start(groups: u64) -> Result<Self, Failure> {
         let config = Config {
             election_timeout_ms: ELECTION_TIMEOUT_MS,
             snapshot_after_entries: None,
@@ -97,7 +97,7 @@ impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
         for (id, count) in (1..).zip(&counts) {
             let network = Direct { id, hosts: known.clone() };
             let stores = Stores { count: count.clone(), may_block: APPLY_TASKS };
-            hosts.push(Host::start(id, config.clone(), runtime.clone(), network, stores).await?);
+            hosts.push(Host::start(id, config.clone(), TokioRuntime, network, stores).await?);
         }
         let _ = known.set(hosts.clone());
         let leaders = stream::iter(0..groups).map(|group| bootstrap(&hosts, group));

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openconsensus::AsyncRuntime;
 use openconsensus_bench::Failure;
 use openconsensus_versus::load::{Client, Payload, payload};
 use openconsensus_versus::raft_rs::{Log, handle_ready};
@@ -17,6 +16,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, Hosts};
 
@@ -99,16 +99,16 @@ struct Loop {
 }
 
 impl Loop {
-    async fn run(mut self, runtime: impl AsyncRuntime) {
-        let mut tick_at = runtime.now();
-        let mut tick = std::pin::pin!(runtime.sleep_until(tick_at));
+    async fn run(mut self) {
+        let mut tick_at = Instant::now();
+        let mut tick = std::pin::pin!(sleep_until(tick_at));
         let mut inputs = Vec::new();
         loop {
             tokio::select! {
                 _ = self.inputs.recv_many(&mut inputs, INPUTS_MAX) => {}
                 () = &mut tick => {
                     tick_at += Duration::from_millis(TICK_MS);
-                    tick.set(runtime.sleep_until(tick_at));
+                    tick.set(sleep_until(tick_at));
                     self.tick();
                 }
             }
@@ -210,7 +210,7 @@ pub(crate) struct RaftRs {
 impl Hosts for RaftRs {
     type Leader = Leader;
 
-    async fn start(groups: u64, runtime: impl AsyncRuntime) -> Result<Self, Failure> {
+    async fn start(groups: u64) -> Result<Self, Failure> {
         // Start enough loops across the three hosts to use every core.
         let parts = tokio::runtime::Handle::current().metrics().num_workers().div_ceil(3);
         let counts: [Arc<AtomicU64>; 3] = Default::default();
@@ -224,18 +224,18 @@ impl Hosts for RaftRs {
                 let nodes = (0..slots).map(node).collect::<Result<Vec<_>, _>>()?;
                 let due = (host..slots).step_by(3).collect();
                 let (peers, outgoing, count) = (peers.clone(), Default::default(), counts[host].clone());
-                tokio::spawn(Loop { nodes, due, inputs, peers, outgoing, count }.run(runtime.clone()));
+                tokio::spawn(Loop { nodes, due, inputs, peers, outgoing, count }.run());
             }
             leaders.extend((0..slots).map(|slot| Leader { host: peers[slot % 3].clone(), slot }));
         }
         for leader in &leaders {
             // Retry until the node has been elected.
             while leader.write(payload(0, 16)).await.is_err() {
-                runtime.sleep_until(runtime.now() + Duration::from_millis(5)).await;
+                sleep(Duration::from_millis(5)).await;
             }
         }
         // Wait until all groups have quiesced.
-        runtime.sleep_until(runtime.now() + Duration::from_millis((ELECTION_TICKS + 2) * TICK_MS)).await;
+        sleep(Duration::from_millis((ELECTION_TICKS + 2) * TICK_MS)).await;
         Ok(Self { leaders, counts })
     }
 

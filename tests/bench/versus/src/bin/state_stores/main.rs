@@ -1,14 +1,12 @@
-//! Durable state machines: fjall against redb, both with their default options, or RocksDB against fjall.
+//! Durable state machines: fjall against redb, both with their default options.
 //!
 //! ```sh
 //! cd tests/bench/versus
 //! cargo run --profile fast --bin state_stores -- --megabytes 200,2000 --seconds 10
-//! cargo run --profile fast --bin state_stores -- --small-rows --megabytes 32 --seconds 3
-//! cargo run --profile fast --bin state_stores --features rocksdb -- --rocksdb
 //! ```
 //!
-//! One caller applies batches of 256 puts straight to the state machine, without a log. A row is an 8-byte key and 992 random bytes,
-//! or 8 with `--small-rows`. Each round is a new process, so that its peak memory is its own. It goes through these steps:
+//! One caller applies batches of 256 puts straight to the state machine, without a log. A row is an 8-byte key and 992 random bytes.
+//! Each round is a new process, so that its peak memory is its own. It goes through these steps:
 //!
 //! 1. It loads the rows in key order, and closes the store.
 //! 2. It overwrites random rows for `--seconds`, and closes the store. Both rates include the closing, which makes the writes durable.
@@ -18,8 +16,6 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "rocksdb")]
-mod rocks;
 mod stores;
 
 use std::path::{Path, PathBuf};
@@ -38,23 +34,16 @@ use stores::{OnFjall, OnRedb, Puts, Row, Store};
 
 const BATCH: u64 = 256;
 const ROW_BYTES: u64 = 1000;
-const SMALL_ROW_BYTES: u64 = 16;
 
 /// Measure the durable state machines
 #[derive(Debug, Parser)]
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// The sizes of the state; 32 by default with --small-rows
+    /// The sizes of the state
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
-    #[arg(default_value = "200,2000", default_value_if("small_rows", "true", "32"))]
+    #[arg(default_value = "200,2000")]
     megabytes: Vec<u64>,
-    /// Use rows of 16 bytes instead of 1000, so that indexes and filters matter
-    #[arg(long)]
-    small_rows: bool,
-    /// Compare RocksDB with fjall; needs the feature `rocksdb`
-    #[arg(long, conflicts_with = "small_rows")]
-    rocksdb: bool,
     /// The directory for the stores; the temporary directory by default
     #[arg(long = "folder", value_name = "DIRECTORY")]
     directory: Option<PathBuf>,
@@ -67,7 +56,6 @@ struct Args {
 enum Kind {
     Fjall,
     Redb,
-    Rocksdb,
 }
 
 fn main() -> Result<(), Failure> {
@@ -75,24 +63,17 @@ fn main() -> Result<(), Failure> {
     let parent = args.directory.clone().unwrap_or_else(std::env::temp_dir);
     std::fs::create_dir_all(&parent)?;
     let duration = args.options.duration();
-    let (name, row_bytes) =
-        if args.small_rows { ("small_rows", SMALL_ROW_BYTES) } else { ("state_stores", ROW_BYTES) };
     if let Some(kind) = args.round_of {
-        let (directory, rows) = (tempfile::tempdir_in(parent)?, args.megabytes[0] * 1_000_000 / row_bytes);
+        let (directory, rows) = (tempfile::tempdir_in(parent)?, args.megabytes[0] * 1_000_000 / ROW_BYTES);
         let sample = match kind {
-            Kind::Fjall => round::<OnFjall>(directory.path(), rows, row_bytes, duration)?,
-            Kind::Redb => round::<OnRedb>(directory.path(), rows, row_bytes, duration)?,
-            #[cfg(feature = "rocksdb")]
-            Kind::Rocksdb => round::<rocks::OnRocksDb>(directory.path(), rows, row_bytes, duration)?,
-            #[cfg(not(feature = "rocksdb"))]
-            Kind::Rocksdb => return Err("--rocksdb needs a build with `--features rocksdb`".into()),
+            Kind::Fjall => round::<OnFjall>(directory.path(), rows, duration)?,
+            Kind::Redb => round::<OnRedb>(directory.path(), rows, duration)?,
         };
         println!("{}", serde_json::to_string(&sample.values().collect::<Vec<_>>())?);
         return Ok(());
     }
-    let (name, stores) =
-        if args.rocksdb { ("rocksdb", ["rocksdb", "fjall"]) } else { (name, ["fjall", "redb"]) };
-    let report = Report::new(name, &args.options).on_disk_of(&parent)?;
+    let stores = ["fjall", "redb"];
+    let report = Report::new("state_stores", &args.options).on_disk_of(&parent)?;
     let mut report = stores.iter().fold(report, |report, store| report.version(store, &version_of(store)));
     for megabytes in if args.options.smoke { vec![1] } else { args.megabytes.clone() } {
         let (parent, args) = (&parent, &args);
@@ -106,7 +87,6 @@ fn main() -> Result<(), Failure> {
 
 fn round_in_child(store: &str, parent: &Path, megabytes: u64, args: &Args) -> Result<Sample, Failure> {
     let mut child = Command::new(std::env::current_exe()?);
-    child.args(args.small_rows.then_some("--small-rows"));
     child.args([
         "--round-of",
         store,
@@ -123,8 +103,8 @@ fn round_in_child(store: &str, parent: &Path, megabytes: u64, args: &Args) -> Re
     Ok(values.iter().fold(Sample::new(), |sample, (name, value)| sample.with(name, *value)))
 }
 
-fn round<S: Store>(directory: &Path, rows: u64, bytes: u64, duration: Duration) -> Result<Sample, Failure> {
-    let row = |key| Row { key, bytes };
+fn round<S: Store>(directory: &Path, rows: u64, duration: Duration) -> Result<Sample, Failure> {
+    let row = |key| Row { key, bytes: ROW_BYTES };
     let mut random = fastrand::Rng::with_seed(1);
     let (load_rate, _) = write::<S>(directory, (0..rows).map(row), Duration::MAX)?;
     let (write_rate, batches) =
@@ -145,7 +125,7 @@ fn round<S: Store>(directory: &Path, rows: u64, bytes: u64, duration: Duration) 
     let begun = Instant::now();
     let snapshot_bytes = block_on(machine.build_snapshot())?.size_bytes.unwrap_or(0);
     let snapshot = begun.elapsed();
-    if snapshot_bytes < rows * bytes {
+    if snapshot_bytes < rows * ROW_BYTES {
         return Err(format!("a snapshot of {snapshot_bytes} bytes cannot hold {rows} rows").into());
     }
     Ok(Sample::new()

@@ -35,7 +35,7 @@ impl TypeConfig for Puts {
     }
 }
 
-pub(crate) fn value_of(row: Row) -> &'static [u8] {
+fn value_of(row: Row) -> &'static [u8] {
     static RANDOM: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut bytes = vec![0; 1 << 20];
         fastrand::Rng::with_seed(1).fill(&mut bytes);
@@ -45,7 +45,7 @@ pub(crate) fn value_of(row: Row) -> &'static [u8] {
     &RANDOM[row.key as usize * (len + 1) % (RANDOM.len() - len)..][..len]
 }
 
-pub(crate) fn check(row: Row, found: Option<&[u8]>) -> Result<(), Failure> {
+fn check(row: Row, found: Option<&[u8]>) -> Result<(), Failure> {
     if found == Some(value_of(row)) {
         Ok(())
     } else {

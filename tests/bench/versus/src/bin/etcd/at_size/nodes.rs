@@ -68,7 +68,7 @@ impl Nodes {
                 let state = if self.has_started { "existing" } else { "new" };
                 // Without compaction, etcd would keep every overwritten value.
                 let more = ["--initial-cluster-state", state, "--auto-compaction-retention", "20s"];
-                (etcd_args(number, addresses, &self.peers, &self.peers, &data), more.map(OsString::from))
+                (etcd_args(number, addresses, &self.peers, &data), more.map(OsString::from))
             }
         };
         args.extend(more);
