@@ -2,15 +2,16 @@
 
 use openconsensus_bench::{Parameters, parameters};
 
-/// One row of a table: a metric of the first contender in one case.
+/// One row of a table: a metric in one case.
 pub(crate) struct Figure {
     pub(crate) benchmark: &'static str,
     pub(crate) label: String,
     pub(crate) case: Parameters,
     pub(crate) metric: &'static str,
     /// The contender to compare with, or the prefix of several, of which the one with the highest value counts.
+    /// Without a peer, each contender gets a column.
     pub(crate) peer: Option<&'static str>,
-    /// Whether lower is better. The peer with the lowest value then counts, and the README inverts the ratio.
+    /// Whether lower is better. The peer with the lowest value then counts.
     pub(crate) is_cost: bool,
     /// Another metric, whose highest value selects the peer instead.
     pub(crate) mode_metric: Option<&'static str>,
@@ -61,7 +62,10 @@ impl Figure {
 
 /// All figures, in the order in which they are shown.
 pub(crate) fn all() -> Vec<Figure> {
-    [end_to_end(), own_rpc(), one_group(), logs(), multi_raft()].into_iter().flatten().collect()
+    [end_to_end(), at_size(), own_rpc(), one_group(), logs(), state_stores(), multi_raft(), scaling()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn with_clients(what: &str, clients: u64) -> String {
@@ -95,12 +99,26 @@ fn end_to_end() -> Vec<Figure> {
         kv("etcd_loads", "put", 64, "keys_per_s", "puts/s of 4 KiB"),
         kv("etcd_loads", "put", 64, "p99_us", "p99 latency in µs of 4 KiB puts (lower is better)")
             .cost()
-            .headline("p99 latency of 4 KiB puts, 64 clients"),
+            .headline("p99 latency of 4 KiB puts, 64 clients (lower is better)"),
         kv("etcd_loads", "put", 4, "keys_per_s", "puts/s of 256 KiB"),
         offered("p50_us", "median"),
         offered("p99_us", "p99"),
         failover("without_writes_ms", "ms from the kill to the next acknowledged write"),
         failover("restart_to_caught_up_ms", "ms from the restart until the node has caught up"),
+    ]
+}
+
+fn at_size() -> Vec<Figure> {
+    let figure = |metric, label: &str| {
+        Figure::new("etcd_at_size", parameters! { state_mb: 300 }, metric, label.into())
+    };
+    vec![
+        figure("mb_per_s", "MB/s overwritten, of 6 offered"),
+        figure("slowest_put_ms", "slowest small put in ms"),
+        figure("peak_disk_mb", "peak disk space of a node in MB"),
+        figure("written_per_byte", "bytes that a node writes per byte of values"),
+        figure("restart_s", "seconds to restart a killed follower"),
+        figure("replace_s", "seconds to fill an empty follower"),
     ]
 }
 
@@ -167,6 +185,20 @@ fn logs() -> Vec<Figure> {
     figures
 }
 
+fn state_stores() -> Vec<Figure> {
+    let figure = |metric, label: &str| {
+        Figure::new("state_stores", parameters! { megabytes: 500 }, metric, label.into())
+    };
+    vec![
+        figure("loads_per_s", "puts/s in key order"),
+        figure("writes_per_s", "random puts/s"),
+        figure("restart_ms", "ms to open the store and read a row"),
+        figure("reads_per_s", "random gets/s"),
+        figure("snapshot_ms", "ms to build a snapshot"),
+        figure("peak_mib", "peak resident memory in MiB"),
+    ]
+}
+
 fn multi_raft() -> Vec<Figure> {
     let memory = |metric, label: &str| {
         Figure::new("memory_groups", parameters! { groups: 1000 }, metric, label.into())
@@ -191,4 +223,31 @@ fn multi_raft() -> Vec<Figure> {
         figures.push(Figure::new("many_groups", parameters! { groups: 10_000 }, metric, what.into()));
     }
     figures
+}
+
+fn scaling() -> Vec<Figure> {
+    let figure = |case, metric, label: &str| Figure::new("scaling", case, metric, label.into());
+    let writes = |nodes: u64, payload_bytes: u64, label| {
+        figure(parameters! { nodes: nodes, payload_bytes: payload_bytes }, "ops_per_s", label)
+    };
+    let catch_up =
+        |from: &str, label| figure(parameters! { catch_up_from: from, lacking_mib: 128 }, "fed_s", label);
+    let import = |metric, label| figure(parameters! { import_mib: 128 }, metric, label);
+    let restart = |entries: u64, label| figure(parameters! { log: "wal", entries: entries }, "wall_s", label);
+    vec![
+        writes(1, 256, "writes/s, 1 node"),
+        writes(3, 256, "writes/s, 3 nodes"),
+        writes(5, 256, "writes/s, 5 nodes"),
+        writes(7, 256, "writes/s, 7 nodes"),
+        writes(3, 16, "writes/s of 16 bytes"),
+        writes(3, 4 << 10, "writes/s of 4 KiB"),
+        writes(3, 64 << 10, "writes/s of 64 KiB, 64 clients"),
+        writes(3, 1 << 20, "writes/s of 1 MiB, 16 clients"),
+        catch_up("log", "seconds to catch up 128 MiB from the log"),
+        catch_up("snapshot", "seconds to catch up 128 MiB from a snapshot"),
+        import("import_mib_per_s", "MiB/s of an import of 128 MiB"),
+        import("max_during_us", "slowest small write during that import in µs"),
+        restart(100_000, "seconds with 100,000 entries"),
+        restart(1_000_000, "seconds with 1,000,000 entries"),
+    ]
 }

@@ -6,6 +6,8 @@ use openconsensus_bench::{Failure, Report, Run};
 
 /// With fewer rounds, one outlier moves the median.
 const ROUNDS_MIN: usize = 5;
+/// A round of this benchmark takes minutes, so its table shows single samples, and its text says so.
+const SINGLE_ROUND: &str = "etcd_at_size";
 
 /// Reads all reports in `directory`, which need not exist.
 pub(crate) fn read(directory: &Path) -> Result<Vec<Report>, Failure> {
@@ -20,19 +22,19 @@ pub(crate) fn read(directory: &Path) -> Result<Vec<Report>, Failure> {
     }
     reports.sort_by(|one, other| one.benchmark.cmp(&other.benchmark));
     for report in &reports {
-        if let Some(flaw) = flaw(&report.run, &reports[0].run) {
+        if let Some(flaw) = flaw(report, &reports[0].run) {
             return Err(format!("{}.json {flaw}; run `tests/bench/run --publish`", report.benchmark).into());
         }
     }
     Ok(reports)
 }
 
-fn flaw(run: &Run, first: &Run) -> Option<&'static str> {
+fn flaw(Report { benchmark, run, .. }: &Report, first: &Run) -> Option<&'static str> {
     if run.smoke || run.debug_build {
         Some("comes from a smoke run or a debug build")
     } else if !run.commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Some("was not measured on a clean checkout")
-    } else if run.rounds < ROUNDS_MIN {
+    } else if run.rounds < ROUNDS_MIN && benchmark != SINGLE_ROUND {
         Some("has too few rounds")
     } else if (run.machine.cores, &run.rustc) != (first.machine.cores, &first.rustc) {
         Some("differs from the other results in the machine's cores or in the compiler")
@@ -59,6 +61,7 @@ mod tests {
         };
         assert_eq!(store("engine", |_| ()), Ok(1));
         assert_eq!(store("etcd", |_| ()), Ok(2));
+        assert_eq!(store(SINGLE_ROUND, |run| run.rounds = 1), Ok(3));
         let error = |change| store("etcd", change).unwrap_err();
         assert!(error(|run| run.smoke = true).contains("smoke"));
         assert!(error(|run| run.debug_build = true).contains("debug"));

@@ -17,9 +17,16 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
         _ if figures.is_empty() => Err(format!("no figures are named {name}").into()),
         _ => match reports.iter().find(|report| report.benchmark == name) {
             Some(report) => {
-                let tables = figures.chunk_by(|one, next| one.peer.is_some() == next.peer.is_some());
-                let tables: Vec<_> =
-                    tables.map(|figures| table(report, figures)).collect::<Result<_, _>>()?;
+                let tables = figures.chunk_by(|one, next| columns(report, one) == columns(report, next));
+                let tables: Vec<_> = tables
+                    .map(|figures| {
+                        if figures[0].peer.is_some() {
+                            table(report, figures)
+                        } else {
+                            side_by_side(report, figures)
+                        }
+                    })
+                    .collect::<Result<_, _>>()?;
                 let mut text = format!("{}\n{}", tables.join("\n"), provenance(report));
                 if report.run.machine != reports[0].run.machine {
                     text += &format!("\n{}", machine(&report.run));
@@ -31,13 +38,9 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
     }
 }
 
-/// The values of one figure.
-struct Row<'a> {
-    ours: Spread,
-    comparison: Option<Comparison<'a>>,
-}
-
+/// The first contender against a peer.
 struct Comparison<'a> {
+    ours: f64,
     peer: &'a str,
     theirs: f64,
     ratio: Spread,
@@ -53,19 +56,23 @@ fn modes<'a>(report: &'a Report, figure: &Figure) -> Vec<&'a str> {
     }
 }
 
-fn row<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Row<'a>, Failure> {
-    let missing = || format!("{}.json lacks a value for \"{}\"", report.benchmark, figure.label);
+fn lacks(report: &Report, figure: &Figure) -> String {
+    format!("{}.json lacks a value for \"{}\"", report.benchmark, figure.label)
+}
+
+fn comparison<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Comparison<'a>, Failure> {
+    let missing = || lacks(report, figure);
     let case = report.case(figure.case.clone()).ok_or_else(missing)?;
     let (first, others) = case.contenders.split_first().ok_or_else(missing)?;
     let first = case.contender(&format!("{}{mode}", first.name)).ok_or_else(missing)?;
     let shown =
         |all: Spread| if figure.shows_max { Spread { median: all.max, min: all.max, ..all } } else { all };
-    let ours = shown(first.spread(figure.metric).ok_or_else(missing)?);
-    let Some(peer) = figure.peer else { return Ok(Row { ours, comparison: None }) };
+    let ours = shown(first.spread(figure.metric).ok_or_else(missing)?).median;
+    let peer = figure.peer.ok_or_else(missing)?;
     let comparisons = others.iter().filter(|other| other.name.starts_with(peer)).filter_map(|other| {
         let theirs = shown(other.spread(figure.metric)?).median;
         let ratio = if figure.shows_max {
-            Spread::of(&[ours.median / theirs])
+            Spread::of(&[ours / theirs])
         } else {
             case.ratio(&first.name, &other.name, figure.metric)
         };
@@ -74,28 +81,43 @@ fn row<'a>(report: &'a Report, figure: &Figure, mode: &str) -> Result<Row<'a>, F
             None if figure.is_cost => -theirs,
             None => theirs,
         };
-        Some((merit, Comparison { peer: &other.name, theirs, ratio: ratio? }))
+        Some((merit, Comparison { ours, peer: &other.name, theirs, ratio: ratio? }))
     });
     let (_, best) = comparisons.max_by(|one, other| one.0.total_cmp(&other.0)).ok_or_else(missing)?;
-    Ok(Row { ours, comparison: Some(best) })
+    Ok(best)
 }
 
 fn table(report: &Report, figures: &[Figure]) -> Result<String, Failure> {
-    let mut text = String::from(if figures.iter().any(|figure| figure.peer.is_some()) {
-        "| measure | openconsensus | compared with | its result | ratio (range) |\n| --- | --: | --- | --: | --: |\n"
-    } else {
-        "| measure | median (range) |\n| --- | --: |\n"
-    });
+    let mut text = String::from(
+        "| measure | openconsensus | compared with | its result | ratio (range) |\n| --- | --: | --- | --: | --: |\n",
+    );
     let rows = figures.iter().flat_map(|it| modes(report, it).into_iter().map(move |mode| (it, mode)));
     for (figure, mode) in rows {
-        let Row { ours, comparison } = row(report, figure, mode)?;
-        let cells = match comparison {
-            Some(Comparison { peer, theirs, ratio }) => {
-                format!("{} | {peer} | {} | {}", number(ours.median), number(theirs), with_range(ratio, " ×"))
-            }
-            None => with_range(ours, ""),
-        };
+        let Comparison { ours, peer, theirs, ratio } = comparison(report, figure, mode)?;
+        let cells = format!("{} | {peer} | {} | {}", number(ours), number(theirs), with_range(ratio, " ×"));
         text += &format!("| {}{mode} | {cells} |\n", figure.label);
+    }
+    Ok(text)
+}
+
+/// The contenders that get a column each: all of them, unless the figure has a peer.
+fn columns<'a>(report: &'a Report, figure: &Figure) -> Vec<&'a str> {
+    let case = report.case(figure.case.clone()).filter(|_| figure.peer.is_none());
+    case.into_iter().flat_map(|case| &case.contenders).map(|contender| contender.name.as_str()).collect()
+}
+
+/// A table without ratios. All figures have the same columns.
+fn side_by_side(report: &Report, figures: &[Figure]) -> Result<String, Failure> {
+    let names = columns(report, &figures[0]);
+    let head = if names.len() == 1 { "median (range)".into() } else { names.join(" | ") };
+    let mut text = format!("| measure | {head} |\n| --- |{}\n", " --: |".repeat(names.len()));
+    for figure in figures {
+        let missing = || lacks(report, figure);
+        text += &format!("| {} |", figure.label);
+        for contender in &report.case(figure.case.clone()).ok_or_else(missing)?.contenders {
+            text += &format!(" {} |", with_range(contender.spread(figure.metric).ok_or_else(missing)?, ""));
+        }
+        text.push('\n');
     }
     Ok(text)
 }
@@ -110,16 +132,16 @@ fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
 fn headlines(reports: &[Report]) -> Result<String, Failure> {
     let mut text = format!(
         "Median ratios from interleaved runs on {} cores. **Above 1 is a win for openconsensus, and below 1 a loss.** \
-         Ratios of latency are inverted, so that they read the same way.\n\n\
+         In a row marked \"lower is better\", it is the reverse.\n\n\
          | workload, three replicas | ratio (range) | compared with |\n| --- | --: | --- |\n",
         reports[0].run.machine.cores
     );
     for figure in figures::all() {
         if let Some(label) = figure.headline
             && let Some(report) = reports.iter().find(|report| report.benchmark == figure.benchmark)
-            && let Some((comparison, peer)) = row(report, &figure, "")?.comparison.zip(figure.peer)
+            && let Some(peer) = figure.peer
         {
-            let ratio = if figure.is_cost { inverted(comparison.ratio) } else { comparison.ratio };
+            let ratio = comparison(report, &figure, "")?.ratio;
             // The crate of raft-rs is named `raft`.
             let version = report.run.versions.iter().find(|(name, _)| name == peer.trim_end_matches("-rs"));
             let peer = version.map_or(peer.into(), |(_, version)| format!("{peer} {version}"));
@@ -127,10 +149,6 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
         }
     }
     Ok(text)
-}
-
-fn inverted(Spread { median, min, max }: Spread) -> Spread {
-    Spread { median: median.recip(), min: max.recip(), max: min.recip() }
 }
 
 fn machine(run: &Run) -> String {
@@ -191,7 +209,7 @@ mod tests {
     #[test]
     fn a_table_from_another_machine_names_it() {
         let [[mut first], [mut other]] = [(); 2].map(|()| engine(&[("ours", 200.0), ("raft-rs", 100.0)]));
-        (first.benchmark, other.run.machine.processor) = ("codecs".into(), "another processor".into());
+        (first.benchmark, other.run.machine.processor) = ("etcd".into(), "another processor".into());
         assert!(block(&[first, other], "engine").unwrap().contains("another processor"));
     }
 
@@ -212,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_inverts_a_cost_and_its_range() {
+    fn the_readme_shows_a_cost_as_the_book_does() {
         let [mut report] = engine(&[("ours", 1.0)]);
         report.benchmark = "etcd_loads".into();
         let rounds =
@@ -222,7 +240,7 @@ mod tests {
             vec![rounds("ours", [2.0, 4.0, 8.0]), rounds("etcd", [1.0; 3])],
         );
         let text = block(&[report], "headlines").unwrap();
-        assert!(text.contains("| 0.250 × (0.125 to 0.500) | etcd |"), "{text}");
+        assert!(text.contains("(lower is better) | 4.00 × (2.00 to 8.00) | etcd |"), "{text}");
     }
 
     #[test]
@@ -232,6 +250,20 @@ mod tests {
         let text = table(&report, &[Figure { shows_modes: true, ..figure }]).unwrap();
         assert!(text.contains("size 1 | 200 | raft-rs | 100 | 2.00 × |"), "{text}");
         assert!(text.contains("size 1, slow | 50.0 | raft-rs | 100 | 0.500 × |"), "{text}");
+    }
+
+    #[test]
+    fn without_a_peer_each_contender_has_a_column() {
+        let shown = |contenders| {
+            let [report] = engine(contenders);
+            let figure = figures::all().into_iter().find(|figure| figure.benchmark == "engine").unwrap();
+            side_by_side(&report, &[Figure { peer: None, label: "rate".into(), ..figure }]).unwrap()
+        };
+        assert_eq!(shown(&[("a", 200.0)]), "| measure | median (range) |\n| --- | --: |\n| rate | 200 |\n");
+        assert_eq!(
+            shown(&[("a", 200.0), ("b", 100.0)]),
+            "| measure | a | b |\n| --- | --: | --: |\n| rate | 200 | 100 |\n"
+        );
     }
 
     #[test]

@@ -26,8 +26,6 @@ pub(crate) struct CatchUp {
     /// How many entries the follower is behind.
     pub(crate) entries: u64,
     pub(crate) payload: usize,
-    /// Whether the background load runs.
-    pub(crate) writes: bool,
     /// How long the background load is measured before the follower restarts.
     pub(crate) duration: Duration,
     pub(crate) folder: PathBuf,
@@ -83,37 +81,27 @@ pub(crate) async fn run(task: CatchUp) -> Result<Sample, Failure> {
         let snapshot = leader.snapshot().await?;
         leader.purge_log(snapshot.last.index).await?;
     }
-    let load = task.writes.then(|| Load::start(&leader, CLIENTS, COMMAND_BYTES, Some(PAUSE)));
-    let before = match load {
-        Some(mut load) => {
-            let seen = load.measure(task.duration).await;
-            Some((load, seen))
-        }
-        None => None,
-    };
+    let mut load = Load::start(&leader, CLIENTS, COMMAND_BYTES, Some(PAUSE));
+    let before = load.measure(task.duration).await;
     let timings = catch_up(&mut cluster).await?;
+    let during = load.take();
+    // A smoke run may end before any write completes.
+    let during = if during.latencies.count() == 0 { load.measure(Duration::ZERO).await } else { during };
+    load.stop().await?;
+    cluster.stop().await;
     let megabytes = task.entries as f64 * task.payload as f64 / MIB;
-    let mut sample = Sample::new()
+    Ok(Sample::new()
         .with("mib_per_s", megabytes / timings.transfer.as_secs_f64())
         .with("entries_per_s", task.entries as f64 / timings.transfer.as_secs_f64())
         .with("noticed_ms", timings.detection.as_secs_f64() * 1e3)
         .with("fed_s", timings.transfer.as_secs_f64())
-        .with("cpu_us_per_entry", timings.processor.as_secs_f64() * 1e6 / task.entries as f64);
-    if let Some((mut load, before)) = before {
-        let during = load.take();
-        // A smoke run may end before any write completes.
-        let during = if during.latencies.count() == 0 { load.measure(Duration::ZERO).await } else { during };
-        load.stop().await?;
-        sample = sample
-            .with("writes_before_per_s", before.per_second())
-            .with("writes_during_per_s", during.per_second())
-            .with("p50_before_us", before.latencies.quantile_us(0.5))
-            .with("p50_during_us", during.latencies.quantile_us(0.5))
-            .with("p99_before_us", before.latencies.quantile_us(0.99))
-            .with("p99_during_us", during.latencies.quantile_us(0.99));
-    }
-    cluster.stop().await;
-    Ok(sample)
+        .with("cpu_us_per_entry", timings.processor.as_secs_f64() * 1e6 / task.entries as f64)
+        .with("writes_before_per_s", before.per_second())
+        .with("writes_during_per_s", during.per_second())
+        .with("p50_before_us", before.latencies.quantile_us(0.5))
+        .with("p50_during_us", during.latencies.quantile_us(0.5))
+        .with("p99_before_us", before.latencies.quantile_us(0.99))
+        .with("p99_during_us", during.latencies.quantile_us(0.99)))
 }
 
 /// Writes the entries that the stopped follower misses.

@@ -50,8 +50,11 @@ pub(crate) struct Arguments {
     /// Only these kinds of log storage
     #[arg(long, value_enum, value_delimiter = ',')]
     logs: Vec<LogKind>,
+    /// Only these transports
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "call,grpc")]
+    networks: Vec<NetKind>,
     /// The directory for temporary files, on the disk to be measured
-    #[arg(long, default_value = "target/scaling")]
+    #[arg(long, default_value_os_t = std::env::temp_dir().join("scaling"))]
     data: PathBuf,
     /// The length of the log whose restart is measured
     #[arg(long, default_value_t = 10_000_000)]
@@ -101,11 +104,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Every combination of log store and transport.
-fn setups(logs: &[LogKind]) -> Vec<(String, LogKind, NetKind)> {
+fn setups(arguments: &Arguments) -> Vec<(String, LogKind, NetKind)> {
     let mut setups = Vec::new();
-    for log in logs {
-        for net in [NetKind::Call, NetKind::Grpc] {
-            setups.push((format!("{}, {}", log.name(), net.name()), *log, net));
+    for log in arguments.logs() {
+        for net in &arguments.networks {
+            setups.push((format!("{}, {}", log.name(), net.name()), log, *net));
         }
     }
     setups
@@ -140,7 +143,7 @@ fn throughput(
     clients: u64,
 ) -> Result<(), Failure> {
     let case = parameters! { nodes: nodes, payload_bytes: payload, clients: clients };
-    compare(report, case, &setups(&arguments.logs()), |log, net| {
+    compare(report, case, &setups(arguments), |log, net| {
         let directory = arguments.directory("throughput")?;
         let duration = arguments.options.duration();
         let task = Throughput { log, net, nodes, payload, clients, duration, folder: directory.clone() };
@@ -149,8 +152,8 @@ fn throughput(
 }
 
 fn payload(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
-    // Enough clients to saturate the nodes without exceeding the admission budget.
-    let cases = [(16, 256), (256, 256), (4 * KIB, 256), (64 * KIB, 64), (MIB, 16)];
+    // Enough clients to saturate the nodes without exceeding the admission budget. `nodes` measures 256 bytes.
+    let cases = [(16, 256), (4 * KIB, 256), (64 * KIB, 64), (MIB, 16)];
     for (payload, clients) in arguments.options.cases(&cases) {
         throughput(arguments, report, 3, payload, clients)?;
     }
@@ -178,7 +181,11 @@ fn restart(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
             let case =
                 parameters! { log: log.name(), entries: entries, payload_bytes: payload, terms: terms };
             let mut contenders: Vec<openconsensus_bench::Contender<'_>> = Vec::new();
-            for (name, what) in [("store", What::Store), ("files", What::Files), ("node", What::Node)] {
+            for (name, what) in [
+                ("start the node", What::Node),
+                ("open the log", What::Store),
+                ("read the files", What::Files),
+            ] {
                 let task = task(what);
                 contenders.push((name, Box::new(move |_| measure(&task))));
             }
@@ -191,21 +198,18 @@ fn restart(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
 }
 
 fn catch_up(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
-    let setups = setups(&arguments.logs());
+    let setups = setups(arguments);
     for from in [From::Log, From::Snapshot] {
-        for writes in arguments.options.cases(&[true, false]) {
-            let payload = 256;
-            let lacking = if arguments.options.smoke { 1 } else { arguments.lacking_mib };
-            let entries = (lacking << 20) / payload as u64;
-            let case = parameters! { catch_up_from: from.name(), entries: entries, writes: if writes { "2000/s" } else { "none" } };
-            compare(report, case, &setups, |log, net| {
-                let directory = arguments.directory("catch-up")?;
-                let duration = arguments.options.duration();
-                let task =
-                    CatchUp { log, net, from, entries, payload, writes, duration, folder: directory.clone() };
-                Ok((directory, Task::CatchUp(task)))
-            })?;
-        }
+        let payload = 256;
+        let lacking = if arguments.options.smoke { 1 } else { arguments.lacking_mib };
+        let entries = (lacking << 20) / payload as u64;
+        let case = parameters! { catch_up_from: from.name(), lacking_mib: lacking };
+        compare(report, case, &setups, |log, net| {
+            let directory = arguments.directory("catch-up")?;
+            let duration = arguments.options.duration();
+            let task = CatchUp { log, net, from, entries, payload, duration, folder: directory.clone() };
+            Ok((directory, Task::CatchUp(task)))
+        })?;
     }
     Ok(())
 }
@@ -215,7 +219,7 @@ fn import(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
     let mebibytes = if arguments.options.smoke { 1 } else { arguments.import_mib };
     let commands = (mebibytes << 20) / payload as u64;
     let case = parameters! { import_mib: mebibytes, payload_bytes: payload };
-    compare(report, case, &setups(&arguments.logs()), |log, net| {
+    compare(report, case, &setups(arguments), |log, net| {
         let directory = arguments.directory("import")?;
         let duration = arguments.options.duration();
         let task = Import { log, net, commands, payload, duration, folder: directory.clone() };

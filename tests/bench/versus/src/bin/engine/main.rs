@@ -129,8 +129,13 @@ struct Measured {
 impl Measured {
     fn new(which: Which, payload: u64, batch: u64) -> Self {
         let now = Instant::now();
-        let mut measured =
-            Self { group: which.group(now, payload), now, template: vec![7; payload as usize], batch, batches: 0 };
+        let mut measured = Self {
+            group: which.group(now, payload),
+            now,
+            template: vec![7; payload as usize],
+            batch,
+            batches: 0,
+        };
         // Warm up, so that queues have grown before the measurement.
         measured.run(|batches, _| batches * batch < KEPT_ENTRIES as u64 / 4);
         measured
@@ -182,7 +187,8 @@ fn main() -> Result<(), Failure> {
     let time = args.options.duration();
     for payload in args.options.cases(or(&args.payload, &[16, 256])) {
         for batch in args.options.cases(or(&args.batch, &[1, 16, 256, 1024])) {
-            let wanted = Which::value_variants().iter().filter(|it| args.only.is_none_or(|only| only == **it));
+            let wanted =
+                Which::value_variants().iter().filter(|it| args.only.is_none_or(|only| only == **it));
             let contenders = wanted.map(|which| {
                 let mut group = Measured::new(*which, payload, batch);
                 (which.name(), Box::new(move |_| Ok(group.measure(time))) as _)

@@ -66,7 +66,7 @@ pub(crate) fn measure(
                 systems.push((service.program(&programs[0], directory)?, Some(service)));
             }
         }
-        systems.retain(|(program, _)| program.name.contains(&args.only));
+        systems.retain(|(program, _)| args.only.split(',').any(|part| program.name.contains(part)));
         let mut contenders: Vec<Contender<'_>> = Vec::new();
         for (program, service) in &systems {
             let measure = move |_round: usize| {

@@ -178,12 +178,7 @@ fn kv_args(number: usize, addresses: &[String], data: &Path) -> Vec<OsString> {
     args
 }
 
-pub(crate) fn etcd_args(
-    number: usize,
-    addresses: &[String],
-    peers: &[String],
-    data: &Path,
-) -> Vec<OsString> {
+pub(crate) fn etcd_args(number: usize, addresses: &[String], peers: &[String], data: &Path) -> Vec<OsString> {
     let url = |address: &str| format!("http://{address}");
     let members: Vec<_> = (1..).zip(peers).map(|(id, peer)| format!("n{id}={}", url(peer))).collect();
     let mut args: Vec<OsString> = vec!["--data-dir".into(), data.into()];

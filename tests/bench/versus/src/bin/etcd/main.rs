@@ -45,7 +45,7 @@ struct Args {
     #[arg(long, value_enum, default_value = "puts")]
     cases: Cases,
     /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`. With `at-size`, only
-    /// such contenders
+    /// contenders whose name contains one of its comma-separated parts
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
     /// Only cases with these numbers of clients
@@ -145,8 +145,7 @@ fn run(args: &Args) -> Result<(), Failure> {
     let mut clusters = Vec::new();
     for program in &programs {
         let data = directory.path().join(&program.name);
-        let cluster =
-            runtime.block_on(unless_interrupted(Cluster::start(program, &data)))?;
+        let cluster = runtime.block_on(unless_interrupted(Cluster::start(program, &data)))?;
         eprintln!("{}: processes {:?}", program.name, cluster.ids());
         clusters.push(Rc::new(RefCell::new(cluster)));
     }

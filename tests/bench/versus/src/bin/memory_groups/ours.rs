@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use openconsensus::{
-    AnyError, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, Raft, RaftNetwork, SnapshotStream, TokioRuntime,
+    AnyError, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
+    Raft, RaftNetwork, SnapshotStream, TokioRuntime,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;

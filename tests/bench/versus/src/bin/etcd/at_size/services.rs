@@ -47,14 +47,14 @@ impl Service {
         }
     }
 
-    /// Links this executable into `directory`. The result is named as a mode of `kv`, and has its flags.
+    /// Links this executable into `directory`. The result has the flags of `kv`.
     pub(super) fn program(self, kv: &Program, directory: &Path) -> Result<Program, Failure> {
         let path = directory.join(self.name());
         if !path.exists() {
             std::os::unix::fs::symlink(std::env::current_exe()?, &path)?;
         }
         let store = if self == Self::Fjall { "fjall" } else { "`InMemory`" };
-        let mut program = Program::new(&format!("{}, a service on {store}", kv.name), Side::Kv, &path);
+        let mut program = Program::new(&format!("service on {store}"), Side::Kv, &path);
         program.suffix.clone_from(&kv.suffix);
         Ok(program)
     }
