@@ -21,7 +21,6 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::rc::Rc;
-use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use openconsensus_bench::{Contender, Failure, Options, Parameters, Report, parameters};
@@ -46,7 +45,7 @@ struct Args {
     #[arg(long, value_enum, default_value = "puts")]
     cases: Cases,
     /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`. With `at-size`, only
-    /// such contenders
+    /// contenders whose name contains one of its comma-separated parts
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
     /// Only cases with these numbers of clients
@@ -83,8 +82,6 @@ enum Cases {
     Gets,
     /// Merged, batched and large puts, and a fixed offered load
     Loads,
-    /// Puts with a round trip of 2 ms between the nodes
-    Distant,
     /// A steady load on a large state, and then a restart and a replacement
     AtSize,
 }
@@ -95,13 +92,8 @@ impl Cases {
             Self::Puts => "etcd",
             Self::Gets => "etcd_gets",
             Self::Loads => "etcd_loads",
-            Self::Distant => "etcd_distant",
             Self::AtSize => "etcd_at_size",
         }
-    }
-
-    fn round_trip(self) -> Duration {
-        Duration::from_millis(if matches!(self, Self::Distant) { 2 } else { 0 })
     }
 }
 
@@ -153,8 +145,7 @@ fn run(args: &Args) -> Result<(), Failure> {
     let mut clusters = Vec::new();
     for program in &programs {
         let data = directory.path().join(&program.name);
-        let cluster =
-            runtime.block_on(unless_interrupted(Cluster::start(program, &data, args.cases.round_trip())))?;
+        let cluster = runtime.block_on(unless_interrupted(Cluster::start(program, &data)))?;
         eprintln!("{}: processes {:?}", program.name, cluster.ids());
         clusters.push(Rc::new(RefCell::new(cluster)));
     }
@@ -253,7 +244,6 @@ fn loads(args: &Args) -> Vec<(&'static str, Load)> {
             add("put", Operation::Put, &[64], &[4 << 10]);
             add("put", Operation::Put, &[4], &[256 << 10]);
         }
-        Cases::Distant => add("put", Operation::Put, &all_clients, &[128]),
         Cases::AtSize => {}
     }
     loads.retain(|(name, load)| {
