@@ -85,7 +85,7 @@ impl Database {
 
 /// Opens a connection. Register your own functions and collations here.
 pub(crate) fn connect(path: &Path, setup: &str) -> Result<Connection> {
-    // In earlier versions, a checkpoint that races with another connection can corrupt the database.
+    // In an older SQLite, a checkpoint that races with another connection can corrupt the database.
     anyhow::ensure!(3_051_003 <= rusqlite::version_number(), "SQLite 3.51.3 or later is required");
     let connection = Connection::open(path)?;
     connection.execute_batch(setup)?;

@@ -9,12 +9,10 @@ use openconsensus::{
 use sqlite_cluster::http::{Http, serve};
 use sqlite_cluster::{App, Codec, Put, log::Log, state::State};
 
-mod upgrade;
-
 const USAGE: &str = "usage: sqlite-cluster ID ADDRESS DIRECTORY [import]";
 
 #[tokio::main]
-async fn main() -> Result<()> {
+pub(crate) async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let args: Vec<_> = std::env::args().skip(1).collect();
     let [id, address, dir, rest @ ..] = &args[..] else { bail!(USAGE) };
@@ -39,7 +37,6 @@ async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
     let listener = tokio::net::TcpListener::bind(address).await.context(format!("cannot bind {address}"))?;
     let log = Log::open(dir)?;
     let mut state = State::open(dir)?;
-    upgrade::drop_snapshot_table(dir, &mut state).await?;
     if state.applied_state().await?.last_applied.index == 0 && state.has_rows().await? {
         bail!("state.db has rows that are in no log: import it on one node, and start the others empty");
     }
