@@ -2,6 +2,9 @@
 use openconsensus_service::{Application, BoxError, InMemory, Leader, LogTime, Stamp, State};
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
+mod upgrade;
+type Service = upgrade::Compatible; // In a copy, delete that module, and write `Leases` here.
+
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Leases(BTreeMap<String, Lease>);
 
@@ -16,18 +19,19 @@ struct Lease {
 enum Command {
     Acquire { name: String, holder: String, seconds: u64 }, // Also renews.
     Release { name: String, holder: String },
-    Expire,
+    Expire, // Frees the memory of expired leases.
 }
 
 impl State for Leases {
     type Command = Command;
     type Response = Option<Lease>; // The lease after the command, which may be another holder's.
     fn apply(&mut self, command: &Command, Stamp { log_id, time }: Stamp) -> Option<Lease> {
+        let is_held = |lease: &Lease| time.as_millis() < lease.expires_ms;
         let (Command::Acquire { name, holder, .. } | Command::Release { name, holder }) = command else {
-            self.0.retain(|_, lease| time.as_millis() < lease.expires_ms);
+            self.0.retain(|_, lease| is_held(lease));
             return None;
         };
-        let mut lease = self.0.remove(name).filter(|lease| lease.holder != *holder);
+        let mut lease = self.0.remove(name).filter(|lease| is_held(lease) && lease.holder != *holder);
         if let (None, Command::Acquire { seconds, .. }) = (&lease, command) {
             let expires_ms = (time + Duration::from_secs(*seconds)).as_millis();
             lease = Some(Lease { holder: holder.clone(), token: (log_id.term, log_id.index), expires_ms });
@@ -38,9 +42,6 @@ impl State for Leases {
 
 impl Application for Leases {
     const NAME: &str = "lease";
-    // Precedes each write, so expired leases are free. It is deprecated, and stays here because stored logs
-    // must replay as they were applied. A new service compares `expires_ms` with `time` in `apply` instead.
-    const PRELUDE: Option<Command> = Some(Command::Expire);
     type Store = InMemory<Self>;
     type Query = String;
     type Output = Option<Lease>;
@@ -52,7 +53,7 @@ impl Application for Leases {
     }
 }
 
-async fn expire(leader: Leader<Leases>) {
+async fn expire(leader: Leader<Service>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let _ = leader.write(Command::Expire).await; // The next round retries a failed write.
@@ -60,5 +61,5 @@ async fn expire(leader: Leader<Leases>) {
 }
 
 fn main() -> ExitCode {
-    openconsensus_service::main_with::<Leases>(|node| node.leader_task(expire))
+    openconsensus_service::main_with::<Service>(|node| node.leader_task(expire))
 }
