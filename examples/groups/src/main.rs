@@ -1,7 +1,7 @@
 //! Multi-Raft: a thousand durable counters, each a Raft group, on three hosts connected by gRPC. Each `cargo run -p
 //! groups` increments them all, and reads them back.
 
-mod migrate;
+mod migrate; // Only for clusters that already run this example. In a copy, delete the module and its one call.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
