@@ -132,8 +132,8 @@ where
     }
 }
 
-impl<M: fmt::Debug, F> fmt::Debug for Observed<M, F> {
+impl<M, F> fmt::Debug for Observed<M, F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Observed").field("machine", &self.machine).finish_non_exhaustive()
+        f.debug_struct("Observed").finish_non_exhaustive()
     }
 }

@@ -4,11 +4,9 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{fmt, io};
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, Index, MaybeSend, MessagePackOptions, Owner,
-    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, Stamp, StateDigest, TypeConfig,
+    ApplyBatch, Entries, Index, MessagePackOptions, Observed, Stamp, StateChange, TypeConfig,
 };
 use openconsensus_store_state::StoredConfig;
 
@@ -107,7 +105,13 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
 impl<S: Store<Types: StoredConfig>> Recorded<S> {
     fn wrap(&self, (log, machine, reader): Opened<S>) -> Opened<Self> {
         let history = Arc::new(History::new(self.history_bytes_max.load(Ordering::Relaxed)));
-        (log, RecordedMachine { machine, history: history.clone() }, RecordedReader { reader, history })
+        let reader = RecordedReader { reader, history: history.clone() };
+        let on_change = move |change: StateChange<'_, S::Types>| match change {
+            StateChange::Applied { batch, responses, .. } => record(&history, batch, responses),
+            StateChange::Replaced { applied, .. } => history.reset(applied.last_applied.index),
+            _ => {}
+        };
+        (log, RecordedMachine::<S::Types, _>::new(machine, Box::new(on_change)), reader)
     }
 }
 
@@ -144,93 +148,14 @@ impl<C: TypeConfig> AppliedBatch<C> {
 }
 
 /// The state machine of a [`Recorded`] store.
-pub struct RecordedMachine<C: TypeConfig, M> {
-    machine: M,
-    history: Arc<History<AppliedBatch<C>>>,
-}
-
-#[deny(clippy::missing_trait_methods)]
-impl<C: StoredConfig, M: RaftStateMachine<C>> RaftStateMachine<C> for RecordedMachine<C, M> {
-    async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
-        let applied = self.machine.applied_state().await?;
-        self.history.reset(applied.last_applied.index);
-        Ok(applied)
-    }
-
-    fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.machine.sessions()
-    }
-
-    fn owner(&self) -> Option<Owner> {
-        self.machine.owner()
-    }
-
-    fn failed(&mut self) -> BoxFuture<'static, io::Error> {
-        self.machine.failed()
-    }
-
-    fn apply(
-        &mut self,
-        batch: ApplyBatch<C>,
-    ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
-        let (applying, history) = (self.machine.apply(batch.clone()), &self.history);
-        async move {
-            let responses = applying.await?;
-            // Only now: iterating moves the cursor by which the node names the entry of a failure.
-            record(history, &batch, &responses);
-            Ok(responses)
-        }
-    }
-
-    fn is_witness(&self) -> bool {
-        self.machine.is_witness()
-    }
-
-    fn apply_may_block(&self) -> bool {
-        self.machine.apply_may_block()
-    }
-
-    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
-        self.machine.build_snapshot()
-    }
-
-    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
-        self.machine.make_durable()
-    }
-
-    fn remove_snapshot(&mut self) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        self.machine.remove_snapshot()
-    }
-
-    fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
-        self.machine.state_digest()
-    }
-
-    fn current_snapshot(&mut self) -> impl Future<Output = io::Result<Option<Snapshot<C>>>> + MaybeSend {
-        self.machine.current_snapshot()
-    }
-
-    async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
-        let last = snapshot.meta.last.index;
-        self.machine.install_snapshot(snapshot).await?;
-        self.history.observe_applied(last);
-        Ok(())
-    }
-}
-
-impl<C: TypeConfig, M> fmt::Debug for RecordedMachine<C, M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RecordedMachine").field("history", &self.history).finish_non_exhaustive()
-    }
-}
+pub type RecordedMachine<C, M> = Observed<M, Box<dyn FnMut(StateChange<'_, C>) + Send + Sync>>;
 
 fn record<C: StoredConfig>(
     history: &History<AppliedBatch<C>>,
     batch: &ApplyBatch<C>,
     responses: &[C::Response],
 ) {
-    // The node stops on a wrong number of responses. Subscribers must not get a part of that batch.
-    if batch.entries().is_empty() || responses.len() != batch.commands_len() {
+    if batch.entries().is_empty() {
         return;
     }
     let mut bytes = BATCH_OVERHEAD_BYTES + batch.entries().size_bytes();
