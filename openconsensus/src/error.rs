@@ -15,6 +15,7 @@ pub(crate) use change::check_member;
 pub use change::{ChangeMembershipError, TransferError};
 pub use compare::CompareError;
 pub use join::JoinError;
+pub use panic::panic_message;
 pub(crate) use panic::panic_text;
 
 /// The node has stopped and must be restarted. Every later call returns the same value.

@@ -108,6 +108,8 @@ pub use driver::repair::{
     replay_witness_log, restore_cluster, restore_cluster_with,
 };
 pub use entries::Entries;
+#[doc(hidden)]
+pub use error::panic_message;
 pub use error::{
     ChangeMembershipError, CompareError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError,
     LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,

@@ -3,8 +3,6 @@
 mod json;
 mod size;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use openconsensus::{MessagePackCodec, MessagePackOptions, UnknownFields};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -92,9 +90,5 @@ pub(crate) fn check_sizes(commands: &[Command], encoding: Encoding, limit: u64) 
 
 /// Runs application code, and returns its panic as an error.
 pub(crate) fn catch_panic<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
-        let text =
-            panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(format!("the application panicked: {}", text.unwrap_or("no message")))
-    })
+    openconsensus_store_state::catch_panic(run)?
 }

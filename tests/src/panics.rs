@@ -44,6 +44,5 @@ pub fn catch<R>(run: impl FnOnce() -> R) -> Result<R, Caught> {
 
 /// Extracts the message from a panic payload.
 pub fn text_of(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
+    openconsensus::panic_message(panic).unwrap_or("a panic without a message").to_owned()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt, stream};
-use openconsensus::{EntryCodec, Schema, TypeConfig};
+use openconsensus::{EntryCodec, Schema, TypeConfig, panic_message};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
@@ -79,9 +79,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     /// A panic of the application's connector or resolver fails one connection. No other task would take over this lane.
     async fn reconnect_despite_panics(&self) {
         while let Err(panic) = AssertUnwindSafe(self.reconnect()).catch_unwind().await {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-            let reason =
-                format!("the transport has panicked: {}", text.unwrap_or("a panic without a message"));
+            let text = panic_message(&*panic).unwrap_or("a panic without a message");
+            let reason = format!("the transport has panicked: {text}");
             self.link().closed();
             self.link().failed(PeerErrorKind::Unreachable, self.describe(&self.address, &reason));
             self.reporter.report_unreachable(self.peer.id);

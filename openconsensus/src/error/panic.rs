@@ -2,8 +2,12 @@
 
 use std::any::Any;
 
+/// The message in a panic's payload, if it has one. For the supplied stores and networks. Not a stable API.
+#[doc(hidden)]
+pub fn panic_message(panic: &dyn Any) -> Option<&str> {
+    panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+}
+
 pub(crate) fn panic_text(panic: &dyn Any) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("a panic without a message").to_owned()
+    panic_message(panic).unwrap_or("a panic without a message").to_owned()
 }

@@ -57,8 +57,7 @@ pub(crate) fn catch_corruption<T>(
 }
 
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given")
+    openconsensus::panic_message(panic).unwrap_or("no reason given")
 }
 
 /// Converts an error of redb, and keeps the kind of an operating system error.

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use openconsensus::panic_message;
 pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
 
 /// The error type of an application. Any thread-safe error converts to it with `?`.
@@ -26,8 +27,6 @@ pub fn misuse(what: impl Into<String>) -> io::Error {
 /// `call` panicked. The caller must not rely on what it was changing.
 pub fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        format!("the application panicked: {}", text.unwrap_or("no message"))
+        format!("the application panicked: {}", panic_message(&*panic).unwrap_or("no message"))
     })
 }
