@@ -44,6 +44,7 @@ mod load;
 mod lost_stores;
 mod network;
 pub mod panics;
+mod ports;
 mod register;
 mod runtime;
 #[cfg(feature = "simulators")]

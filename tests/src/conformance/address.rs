@@ -1,20 +1,16 @@
 //! Loopback addresses that stay free while their node is stopped.
 
-use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::net::TcpSocket;
+use crate::ports::{allocate, probe};
 
 /// Below the ports that operating systems assign by themselves.
 const PORTS: Range<u16> = 10_000..19_000;
 
 /// How long a stopped node's port may stay in use.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Returns a loopback address with a free TCP port, and never the same one twice.
 ///
@@ -25,11 +21,8 @@ static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 ///
 /// If it finds no free port from 10,000 to 18,999.
 pub fn unused_address() -> String {
-    let mut returned = RETURNED.lock().unwrap_or_else(PoisonError::into_inner);
-    let ports = std::iter::repeat_with(|| fastrand::u16(PORTS)).take(PORTS.len());
-    let mut addresses = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let free = addresses.find(|address| is_free(*address) && returned.insert(address.port()));
-    free.unwrap_or_else(|| panic!("found no free port in {PORTS:?}")).to_string()
+    let port = allocate(PORTS, 1).unwrap_or_else(|| panic!("found no free port in {PORTS:?}"));
+    SocketAddrV4::new(Ipv4Addr::LOCALHOST, port).to_string()
 }
 
 /// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens. A new node gets an [`unused_address`].
@@ -45,15 +38,9 @@ pub fn address_to_bind(place: Option<&String>) -> String {
     let Some(place) = place else { return unused_address() };
     if let Ok(address) = place.parse::<SocketAddrV4>() {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
-        while !is_free(address.into()) && Instant::now() < deadline {
+        while probe(address).is_err() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1)); // paces the polling
         }
     }
     place.clone()
-}
-
-/// Binds without listening, because a child process that another thread is spawning would keep a listener open.
-fn is_free(address: SocketAddr) -> bool {
-    let bind = |socket: TcpSocket| socket.set_reuseaddr(cfg!(unix)).and_then(|()| socket.bind(address));
-    TcpSocket::new_v4().and_then(bind).is_ok()
 }

@@ -11,10 +11,12 @@
 
 #![forbid(unsafe_code)]
 
+// `openconsensus-tests` is published and cannot depend on this crate, and is too large for `kv` to depend on. So they share two files.
+#[path = "../../../src/ports.rs"]
+mod allocator;
 mod child;
 mod cluster;
 mod disk;
-// `openconsensus-tests` is published and cannot depend on this crate, and is too large for `kv` to depend on. So they share the file.
 #[path = "../../../src/eventually.rs"]
 mod eventually;
 mod ports;

@@ -174,10 +174,10 @@ fn free_ports_are_distinct_and_can_be_bound() {
 #[test]
 #[cfg(target_os = "linux")]
 fn open_probe_does_not_block_its_port() {
-    let address = free_addresses(1).unwrap()[0];
-    let _inherited = ports::probe(address.port()).unwrap();
+    let address = std::net::SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, free_ports(1).unwrap());
+    let _inherited = allocator::probe(address).unwrap();
     let _listener = TcpListener::bind(address).unwrap();
-    assert_eq!(ports::probe(address.port()).unwrap_err().kind(), ErrorKind::AddrInUse);
+    assert_eq!(allocator::probe(address).unwrap_err().kind(), ErrorKind::AddrInUse);
 }
 
 #[tokio::test]
