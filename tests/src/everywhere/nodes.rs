@@ -1,6 +1,7 @@
 //! Starts, stops and kills nodes on any runtime.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, Config, Membership, Raft, RaftMetrics, RoleName, Standing, Term, Tuning};
@@ -8,12 +9,16 @@ use openconsensus_memstore::kv::Kv;
 
 use super::outcomes::Outcomes;
 use super::process::Process;
+use super::requests::{Peers, Requests};
 use super::stores::{Disk, Machine, Reader};
 use crate::any_runtime::AnyRuntime;
 use crate::network::MemNetwork;
 
 /// The deadline of each wait, by the runtime's clock.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The ids that the steps give to nodes.
+const IDS: RangeInclusive<u64> = 1..=5;
 
 /// The interval between polls and between retries.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -23,6 +28,8 @@ pub(super) struct Nodes<R, F> {
     factory: F,
     runtime: AnyRuntime,
     network: MemNetwork<Kv>,
+    /// If set, the nodes use a `RequestNetwork` to these peers instead of `network`.
+    peers: Option<Peers>,
     disks: BTreeMap<u64, Disk>,
     running: BTreeMap<u64, Running<R>>,
     /// The leader observed in each term.
@@ -36,10 +43,19 @@ struct Running<R> {
     process: Process<R>,
 }
 
+impl<R, F> Nodes<R, F> {
+    fn disconnect(&self, id: u64) {
+        match &self.peers {
+            Some(peers) => drop(peers.with(|peers| peers.remove(&id))),
+            None => self.network.disconnect(id),
+        }
+    }
+}
+
 impl<R, F> Drop for Nodes<R, F> {
     /// Breaks the reference cycle between network and nodes, so that a failed test leaves no node running.
     fn drop(&mut self) {
-        self.running.keys().for_each(|id| self.network.disconnect(*id));
+        self.running.keys().for_each(|id| self.disconnect(*id));
     }
 }
 
@@ -50,11 +66,17 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
             network: MemNetwork::on(runtime.clone(), 1),
             factory,
             runtime,
+            peers: None,
             disks: BTreeMap::new(),
             running: BTreeMap::new(),
             leaders: BTreeMap::new(),
             outcomes: Outcomes::default(),
         }
+    }
+
+    pub(super) fn by_requests(mut self) -> Self {
+        self.peers = Some(Peers::default());
+        self
     }
 
     /// Snapshots are frequent and purge the whole log prefix that they cover.
@@ -78,17 +100,27 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
         assert_eq!(disk.handles(), 1, "node {id} still holds its disk");
         let machine = Machine::new(disk);
         let (reader, process) = (machine.reader(), Process::new((self.factory)()));
-        let network = self.network.node(id);
-        let started = Raft::start(id, Self::config(), process.clone(), network, disk.log(), machine).await;
+        let (config, log) = (Self::config(), disk.log());
+        let started = if let Some(peers) = &self.peers {
+            let network = Requests::network(process.clone(), id, peers.clone());
+            // A new node needs the address of its first leader.
+            IDS.for_each(|peer| network.remember(peer, Self::address(peer)));
+            Raft::start(id, config, process.clone(), network.clone(), log, machine).await.inspect(|raft| {
+                network.attach(raft);
+                peers.with(|peers| peers.insert(id, raft.clone()));
+            })
+        } else {
+            let started = Raft::start(id, config, process.clone(), self.network.node(id), log, machine).await;
+            started.inspect(|raft| self.network.connect(raft.clone()))
+        };
         let raft = started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
-        self.network.connect(raft.clone());
         self.running.insert(id, Running { raft, reader, process });
     }
 
     /// Shuts a node down gracefully, checks that it released its stores, and returns its handle.
     pub(super) async fn stop(&mut self, id: u64) -> Raft<Kv> {
         let node = self.running.remove(&id).expect("the node is running");
-        self.network.disconnect(id);
+        self.disconnect(id);
         node.raft.shutdown().await;
         self.assert_disk_released(id);
         node.raft
@@ -97,7 +129,7 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
     /// Kills a node: its tasks are dropped at their current await points.
     pub(super) async fn kill(&mut self, id: u64) {
         let node = self.running.remove(&id).expect("the node is running");
-        self.network.disconnect(id);
+        self.disconnect(id);
         node.process.kill().await;
         self.assert_disk_released(id);
     }

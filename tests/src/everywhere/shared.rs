@@ -41,7 +41,7 @@ impl<T> Clone for Shared<T> {
     }
 }
 
-/// Asserts at compile time that the stores are not `Send`. Otherwise the single-threaded run would prove nothing.
+/// Asserts at compile time that the stores and the transport are not `Send`. Otherwise the single-threaded run would prove nothing.
 #[cfg(feature = "single-threaded")]
 const _: () = {
     /// `Marker` can be inferred only for a type that is not `Send`. Both impls apply to any other type.
@@ -55,4 +55,5 @@ const _: () = {
 
     assert!(<super::stores::Log as NotSend<_>>::HOLDS);
     assert!(<super::stores::Machine as NotSend<_>>::HOLDS);
+    assert!(<super::requests::Requests as NotSend<_>>::HOLDS);
 };

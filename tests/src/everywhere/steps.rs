@@ -26,6 +26,19 @@ pub(super) async fn run<R: AsyncRuntime, F: Fn() -> R>(mut nodes: Nodes<R, F>) {
     shut_down_all(&mut nodes).await;
 }
 
+/// For a network with queues, from which a killed node could catch up without the snapshot that [`run`] expects.
+pub(super) async fn run_without_kills<R: AsyncRuntime, F: Fn() -> R>(mut nodes: Nodes<R, F>) {
+    bootstrap(&mut nodes).await;
+    writes(&mut nodes).await;
+    // The new members can then catch up from a snapshot.
+    let leader = nodes.leader().await;
+    leader.snapshot().await.expect("failed to build a snapshot");
+    change_members(&mut nodes).await;
+    transfer_leadership(&mut nodes).await;
+    restart_all(&mut nodes).await;
+    shut_down_all(&mut nodes).await;
+}
+
 impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
     /// Writes until `count` more writes are acknowledged. A write with an unknown outcome is not retried.
     async fn write(&mut self, count: usize) {
