@@ -54,7 +54,8 @@ const LOCAL: Case = Case {
     warm_up_writes: 0,
 };
 const CLOUD: Case = Case { log: LogKind::Cloud, ..LOCAL };
-const STRUCT: Case = Case { shape: Shape::Struct, payload_bytes: 1 << 10, ..LOCAL };
+const VEC: Case = Case { shape: Shape::Vec, payload_bytes: 1 << 10, warm_up_writes: 50_000, ..LOCAL };
+const STRUCT: Case = Case { shape: Shape::Struct, ..VEC };
 
 pub(crate) const CASES: [(&str, Case); 12] = [
     ("local-64", LOCAL),
@@ -65,7 +66,7 @@ pub(crate) const CASES: [(&str, Case); 12] = [
     ("remote", Case { is_remote: true, ..CLOUD }),
     ("offered", Case { load: Load::Offered(2000), ..CLOUD }),
     ("distant", Case { round_trip_ms: 10, ..CLOUD }),
-    ("vec", Case { shape: Shape::Vec, payload_bytes: 1 << 10, ..LOCAL }),
+    ("vec", VEC),
     ("struct", STRUCT),
     ("msgpack", Case { format: Format::MessagePack, ..STRUCT }),
     ("large", Case { payload_bytes: 64 << 10, warm_up_writes: 800, load: Load::Writers(8), ..LOCAL }),
