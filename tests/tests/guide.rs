@@ -101,8 +101,8 @@ fn the_first_service_is_the_program_of_the_service_readme() {
 #[test]
 fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {
     let tutorial = ["own_state_machine", "own_log", "own_transport", "existing_data"].map(chapter).concat();
-    // These test the example further, and a reader does not need them.
-    let further = ["/processes.rs", "/snapshots.rs"];
+    // A reader needs neither the further tests nor the conversion of old data.
+    let further = ["/processes.rs", "/snapshots.rs", "/upgrade.rs"];
     for file in files(&root().join("examples/sqlite")) {
         let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
         let name = path.trim_start_matches("examples/sqlite/");
