@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_of_a_string_changes_the_digest() {
-        for length in (1..20).chain(255..258) {
+        for length in (1..20).chain(127..130).chain(255..258) {
             let zeroes = vec![0_u8; length];
             for bit in 0..8 * length {
                 let mut changed = zeroes.clone();
@@ -372,12 +372,25 @@ mod tests {
     }
 
     #[test]
-    fn public_comparison_tells_apart_strings_with_one_checksum() {
-        // The polynomial of CRC-32, which leaves the checksum unchanged wherever it is added.
-        let zeroes = vec![0_u8; 300];
-        let changed = [&[0x41, 0x06, 0x71, 0xdb, 0x01], &zeroes[5..]].concat();
-        assert!(have_one_digest(&zeroes, &changed).unwrap());
-        assert!(!serialize_alike(&zeroes, &changed).unwrap());
+    fn swapped_words_of_a_long_string_change_the_digest() {
+        let bytes: Vec<u8> = (0..=255).collect();
+        for (one, other) in (0..32).flat_map(|one| (0..one).map(move |other| (one, other))) {
+            let mut swapped = bytes.clone();
+            swapped.as_chunks_mut::<8>().0.swap(one, other);
+            assert!(!have_one_digest(&bytes, &swapped).unwrap(), "words {one} and {other}");
+        }
+    }
+
+    /// All such frames have one CRC-32.
+    #[test]
+    fn frames_that_end_in_their_checksum_have_distinct_digests() {
+        for length in [20, 252, 1020] {
+            let [one, other] = [1, 2].map(|byte| {
+                let payload = vec![byte; length];
+                [&payload[..], &crc32fast::hash(&payload).to_le_bytes()].concat()
+            });
+            assert!(!have_one_digest(&one, &other).unwrap(), "{length} bytes");
+        }
     }
 
     #[test]
