@@ -126,11 +126,7 @@ impl<C: TypeConfig> Leader<C> {
     ) {
         let Some(progress) = self.peers.get_mut(&from).filter(|_| round <= self.round) else { return };
         let lease = guaranteed_duration(cx.config, promise_ms);
-        progress.liveness.on_heartbeat_response(
-            round,
-            self.rounds.sent_at(round),
-            lease,
-            election_timeout_ms,
-        );
+        let sent = self.rounds.sent_at(round);
+        progress.liveness.on_heartbeat_response(round, sent, lease, election_timeout_ms);
     }
 }
