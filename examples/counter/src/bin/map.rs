@@ -20,7 +20,7 @@ impl State for Map {
     }
 }
 
-#[tokio::main]
+#[tokio::main(flavor = "current_thread")] // only so that all three nodes stop at once
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init(); // a call that waits logs the cause
     let port: u64 = std::env::args().nth(1).map_or(Ok(7420), |port| port.parse())?;
