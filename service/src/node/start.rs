@@ -284,5 +284,5 @@ fn serve_dashboard<P: Service>(
 
 #[cfg(not(feature = "dashboard"))]
 fn serve_dashboard<P: Service>(_: Port, _: &Plan, _: &NodeHandle<P>, _: &mut Tasks) -> Result<Telling> {
-    Err(Failure::usage("this program was built without the feature `dashboard`"))
+    Err(crate::process::outcome::Failure::usage("this program was built without the feature `dashboard`"))
 }
