@@ -46,10 +46,13 @@ impl<C: TypeConfig> Policy<C> {
         let fault = if node.is_disk_stalled() {
             Some(HealthFault::DiskStalled)
         } else {
+            // A build begins only after the entries before it, so a backlog explains its delay.
+            let is_stalled =
+                node.snapshots.is_stalled(node.now, node.config) && self.delay_fault(node).is_none();
             self.reported_delay_fault(node)
                 .or(self.has_failed_to_commit(node.now).then_some(HealthFault::CommitSlow))
                 .or(self.is_disk_full.then_some(HealthFault::DiskFull))
-                .or(node.snapshots.is_stalled(node.now, node.config).then_some(HealthFault::SnapshotStalled))
+                .or(is_stalled.then_some(HealthFault::SnapshotStalled))
                 .or(node.snapshots.is_failing(node.now).then_some(HealthFault::SnapshotFailing))
                 .or(node.has_stalled_read().then_some(HealthFault::LogReadStalled))
                 .or(self.speeds.fault(node.now))

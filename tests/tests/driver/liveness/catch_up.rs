@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::select;
-use openconsensus::{ChangeMembershipError, Config, HealthFault, Raft, TransferError};
+use openconsensus::{ChangeMembershipError, Config, HealthFault, Raft, TransferError, Tuning};
 
 use super::fleet::{BOTH_MODES, Counter, Fleet, ms, simulate};
 
@@ -160,6 +160,19 @@ fn node_that_loses_ground_in_its_catch_up_reports_a_slow_state_machine() {
         with_returning_voter(fleet).await;
         let fault = fault_during(fleet, 3, ENTRY * 4 / 5, fleet.world.let_pass(2 * REPLAY)).await;
         assert_eq!(fault, Some(HealthFault::ApplySlow));
+    });
+}
+
+#[test]
+fn build_that_waits_for_a_catch_up_is_not_reported_as_stalled() {
+    let tuning = Tuning { snapshot_install_timeout_ms: 6000, ..Tuning::default() };
+    simulate(BOTH_MODES, Config { tuning, ..Config::default() }, async |fleet| {
+        with_returning_voter(fleet).await;
+        fleet.world.let_pass(ms(100)).await;
+        let voter = fleet.live(1, 3).unwrap();
+        fleet.spawn(async move { voter.snapshot().await.is_ok() });
+        assert_eq!(fault_during(fleet, 3, 4 * ENTRY, fleet.world.let_pass(ms(8000))).await, None);
+        assert!(fleet.live(1, 3).unwrap().metrics().latest().is_building_snapshot);
     });
 }
 

@@ -103,7 +103,7 @@ impl<C: TypeConfig> Snapshots<C> {
 impl<C: TypeConfig> Engine<C> {
     /// Tells the engine that the state machine can make its state durable. The driver must then follow
     /// [`is_flush`](Self::is_flush), [`must_build_for_peer`](Self::must_build_for_peer) and
-    /// [`is_removal`](Self::is_removal).
+    /// [`deletes_stored_snapshot`](Self::deletes_stored_snapshot).
     pub(crate) fn build_snapshots_on_demand(&mut self) {
         self.snapshots.on_demand = Some(Box::new(OnDemand {
             stored: Some(self.snapshots.last),
