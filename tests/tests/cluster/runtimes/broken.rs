@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake};
 use std::time::{Duration, Instant};
 
-use futures::future::{Either, pending, ready};
+use futures::future::{Either, OptionFuture, pending, ready};
+use futures::task::AtomicWaker;
 use openconsensus::{AsyncRuntime, MaybeSend};
 use openconsensus_tests::conformance::{RuntimeLimits, check_runtime_within};
 use openconsensus_tests::sim_runtime::{NodeClock, Sim, SimRuntime};
@@ -101,11 +102,17 @@ impl AsyncRuntime for BrokenRuntime {
             Fault::OneTimerAtATime if timers.load(Ordering::SeqCst) != 0 => never(),
             _ => timer(deadline - self.ahead),
         };
+        // With these defects, nodes spin until a check times out in real time. Spinning must take some virtual time too, or on a fast
+        // machine the simulator would report the livelock before the suite does.
+        let spins = matches!(self.fault, Fault::ClockIsFrozen | Fault::TimersResolveAtOnce);
+        let pause = (spins && self.count().is_multiple_of(1000))
+            .then(|| self.inner.sleep_until(self.inner.now() + Duration::from_micros(1)));
         let forgets = self.fault == Fault::TimersForgetLaterWakers;
         timers.fetch_add(1, Ordering::SeqCst);
         let count = Count(timers);
         async move {
             let _count = count;
+            OptionFuture::from(pause).await;
             if forgets { first_waker_only(later).await } else { later.await }
         }
     }
@@ -137,20 +144,25 @@ async fn first_waker_only(timer: impl Future<Output = ()>) {
 
 /// Polls `task` again at once if it was woken during its poll.
 async fn without_yields(task: impl Future<Output = ()>) {
-    struct Noting(AtomicBool, Waker);
+    struct Noting(AtomicBool, AtomicWaker);
     impl Wake for Noting {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::SeqCst);
-            self.1.wake_by_ref();
+            self.1.wake();
         }
     }
     let mut task = std::pin::pin!(task);
+    let noting = Arc::new(Noting(AtomicBool::new(true), AtomicWaker::new()));
     std::future::poll_fn(|context| {
-        let noting = Arc::new(Noting(AtomicBool::new(false), context.waker().clone()));
         loop {
-            let poll = task.as_mut().poll(&mut Context::from_waker(&noting.clone().into()));
-            if poll.is_ready() || !noting.0.swap(false, Ordering::SeqCst) {
-                return poll;
+            noting.1.register(context.waker());
+            if !noting.0.swap(false, Ordering::SeqCst) {
+                return Poll::Pending;
+            }
+            // A wake-up that this loop serves must not cause a further poll by the executor.
+            noting.1.take();
+            if task.as_mut().poll(&mut Context::from_waker(&noting.clone().into())).is_ready() {
+                return Poll::Ready(());
             }
         }
     })
