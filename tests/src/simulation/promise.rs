@@ -361,8 +361,8 @@ impl<'a> Promise<'a> {
             self.calls.submit(planner, world);
             advance(planner, world, world.now_us + self.calls.period_us);
         }
-        let lags =
-            zones_of(&self.membership, |id| committed <= world.nodes[&id].disk.last().index) < required;
+        let durable = |id| world.nodes[&id].disk.last().index.max(world.nodes[&id].snapshot_index());
+        let lags = zones_of(&self.membership, |id| committed <= durable(id)) < required;
         let Some(leader) = world.leader().filter(|id| lags && self.is_in_quorum(*id)) else { return };
         let until_us = world.now_us + self.bound_us;
         self.calls.change(planner, world, leader, Change::SetCommitZones(required), Ids::default());

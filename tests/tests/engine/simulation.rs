@@ -60,6 +60,12 @@ fn hung_leader_gives_up_although_its_witness_is_hard_to_reach() {
     check_seed(91_001_073);
 }
 
+/// The request for a further zone comes when that zone has every entry in a snapshot, but not in its log.
+#[test]
+fn zone_that_has_installed_a_snapshot_does_not_lag() {
+    check_seed(268);
+}
+
 /// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable reads and
 /// correct client replies. Meanwhile messages are lost, duplicated and reordered, disks stall or fail, clocks drift,
 /// nodes crash, memberships change, leadership is transferred, and snapshots are built and sent. Once the faults stop,
