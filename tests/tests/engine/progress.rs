@@ -50,6 +50,48 @@ fn paused_voter_stays_out_if_another_can_win() {
     assert_eq!(cluster.metrics(2).counters.elections_started, 0);
 }
 
+/// Its own vote becomes durable, and the other vote arrives, only after an election timeout each.
+#[test]
+fn paused_voter_finishes_a_transfer_on_slow_disks() {
+    let mut cluster = voters(2);
+    cluster.elect(1);
+    cluster.step(2, Input::PauseElections { paused: true });
+    cluster.settle();
+    cluster.slow_disk(2);
+    cluster.transfer(1, Some(2));
+    cluster.settle();
+    let term = cluster.term(2);
+    cluster.time_out(2);
+    cluster.slow_disk(1);
+    cluster.speed_up(2);
+    cluster.settle();
+    cluster.time_out(2);
+    cluster.settle();
+    cluster.speed_up(1);
+    cluster.run(20 * TIMEOUT);
+    assert_eq!((cluster.leader(), cluster.term(2)), (Some(2), term));
+}
+
+/// If it won a second election, it would hand leadership on, although the transfer had reported success.
+#[test]
+fn paused_voter_does_not_repeat_a_transfer_whose_votes_are_lost() {
+    let mut cluster = voters(3);
+    cluster.elect(1);
+    cluster.step(2, Input::PauseElections { paused: true });
+    cluster.settle();
+    cluster.slow_disk(2);
+    cluster.transfer(1, Some(2));
+    cluster.settle();
+    cluster.isolate(&[2]);
+    cluster.speed_up(2);
+    cluster.settle();
+    cluster.heal();
+    cluster.time_out(2);
+    cluster.run(20 * TIMEOUT);
+    assert!(matches!(cluster.leader(), Some(1 | 3)));
+    assert_eq!(cluster.metrics(2).counters.elections_started, 1);
+}
+
 #[test]
 fn paused_leader_backs_off_from_a_successor_that_cannot_win() {
     let mut cluster = paused_voter_with_newest_log(5);

@@ -124,19 +124,29 @@ impl<C: TypeConfig> Engine<C> {
         !self.writes.is_done(self.writes.of_hard_state())
     }
 
-    /// Forgets the leader and abandons any campaign, without starting an election.
+    /// Forgets the leader and abandons a campaign, without starting an election.
     ///
-    /// A follower also wakes its peers, since the leader may have quiesced while this node was unreachable.
+    /// A node that goes on waiting also wakes its peers, since the leader may have quiesced while this node was unreachable.
     fn skip_election(&mut self, now: Instant) {
-        if let Role::Follower(_) = self.role {
+        let awaits_votes = self.awaits_votes_despite_pause(now);
+        if awaits_votes || matches!(self.role, Role::Follower(_)) {
             self.restart_election_timer(now);
             self.wake_others();
             self.ask_if_removed();
         }
-        self.step_down(now);
+        if !awaits_votes {
+            self.step_down(now);
+        }
     }
 
-    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues until its timeout, since it
+    /// A pause prevents new campaigns, but does not end that of a transfer. On slow disks the votes arrive after the timeout in
+    /// every attempt, and a witness may have no other successor.
+    fn awaits_votes_despite_pause(&self, now: Instant) -> bool {
+        let is_successor = matches!(&self.role, Role::Candidate(campaign) if campaign.predecessor.is_some());
+        is_successor && self.elections_paused && self.is_electable(now)
+    }
+
+    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues at least until its timeout, since it
     /// has already raised the term.
     pub(super) fn on_pause_elections(&mut self, now: Instant, paused: bool) {
         self.elections_paused = paused;
