@@ -47,6 +47,19 @@ fn slow_leader_waits_and_then_skips_a_voter_whose_elections_are_paused() {
 }
 
 #[test]
+fn slow_leader_stays_if_only_paused_voters_are_faster() {
+    simulate(&NodeOptions::default(), async |fleet| {
+        for id in [2, 3] {
+            fleet.live(1, id).unwrap().pause_elections(true).unwrap();
+        }
+        let term = || fleet.live(1, 1).unwrap().metrics().latest().term;
+        let first_term = term();
+        assert_eq!(leader_after(fleet, [400, 0, 0], LONG).await, 1);
+        assert_eq!(term(), first_term);
+    });
+}
+
+#[test]
 fn leader_that_is_always_a_little_slower_survives_a_few_long_fsyncs() {
     simulate(&NodeOptions::default(), async |fleet| {
         assert_eq!(leader_after(fleet, [60, 0, 0], LONG).await, 1);
