@@ -28,7 +28,7 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
                     })
                     .collect::<Result<_, _>>()?;
                 let mut text = format!("{}\n{}", tables.join("\n"), provenance(report));
-                if report.run.machine != reports[0].run.machine {
+                if machine(&report.run) != machine(&reports[0].run) {
                     text += &format!("\n{}", machine(&report.run));
                 }
                 Ok(text)
@@ -211,6 +211,14 @@ mod tests {
         let [[mut first], [mut other]] = [(); 2].map(|()| engine(&[("ours", 200.0), ("raft-rs", 100.0)]));
         (first.benchmark, other.run.machine.processor) = ("etcd".into(), "another processor".into());
         assert!(block(&[first, other], "engine").unwrap().contains("another processor"));
+    }
+
+    #[test]
+    fn a_table_does_not_repeat_the_description_of_the_machine() {
+        let [[mut first], [mut other]] = [(); 2].map(|()| engine(&[("ours", 200.0), ("raft-rs", 100.0)]));
+        (first.benchmark, first.run.machine.memory_bytes) = ("etcd".into(), 1 << 30);
+        other.run.machine.memory_bytes = first.run.machine.memory_bytes + 4096;
+        assert!(!block(&[first, other], "engine").unwrap().contains("Machine:"));
     }
 
     #[test]
