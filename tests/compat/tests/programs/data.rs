@@ -13,10 +13,10 @@ use crate::program::{ACQUIRE, DEADLINE, Program, SMALL, golden, until};
 const ADDRESSES: [&str; 3] = ["127.0.0.1:19471", "127.0.0.1:19472", "127.0.0.1:19473"];
 const ADDRESS: &str = ADDRESSES[0];
 /// Oldest first.
-const RELEASES: [&str; 8] =
-    ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a"];
-/// The next release has the same formats and kinds of directories, so the default tier omits these.
-const SUPERSEDED: [&str; 1] = ["d9c9af3"];
+const RELEASES: [&str; 9] =
+    ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
+/// The next release has all formats and kinds of directories of these, so the default tier omits these.
+const SUPERSEDED: [&str; 2] = ["d9c9af3", "207718a"];
 
 /// The releases from `first` on: the superseded ones if `SUPERSEDED_DATA` is set, and otherwise the rest.
 fn since(first: &str) -> impl Iterator<Item = &'static str> {
