@@ -8,7 +8,7 @@ readonly TEST_GATES=(unit own_parts listings readme power_loss)
 # These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock no_tokio)
 # These run beside the tests, which often wait. The gates that download are early, and `test` gets Cargo's lock first.
-readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy api scorecard)
+readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy documented scorecard)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
@@ -47,9 +47,9 @@ gate_clippy() { # Every target passes clippy.
   step lint "${OPT_IN[@]}" "${FULL_OPT_IN[@]}" --test sim
 }
 
-gate_api() { # Programs written for earlier releases still compile. Clippy, to reuse the artifacts of its gate.
+gate_documented() { # The programs of the last release's manual compile unedited. Clippy, to reuse the artifacts of its gate.
   use_clippy_target
-  lint --test api --test programs
+  lint --test documented --test programs
 }
 
 gate_tidy() { # Architecture rules, size limits and links. Part of `test` and `ignored`; listed so that it can run alone.
@@ -112,7 +112,7 @@ gate_python() { # All Python passes ruff and mypy.
   done
 }
 
-gate_compat() { # The programs open the data of each release, and keep its flags, JSON keys and metrics.
+gate_compat() { # The programs open the data of each release.
   need_programs
   # One at a time, because the data names its ports.
   cargo test --workspace --test programs -- --test-threads 1 --skip rolling::

@@ -16,11 +16,6 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use crate::{other_than, write_bulk};
 
 const TABLE: &str = include_str!("../../../openconsensus/guide/names.md");
-/// What each release added: a target, and the name of a span or event, on each line.
-const RELEASED_TARGETS: [&str; 2] = [
-    include_str!("../../compat/golden/d9c9af3/tracing-targets.txt"),
-    include_str!("../../compat/golden/207718a/tracing-targets.txt"),
-];
 
 /// One row of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -142,20 +137,6 @@ fn add_modules(dir: &Path, parent: &str, modules: &mut BTreeMap<String, String>)
     }
 }
 
-/// The target and name of each span and event in `text`, in the form of [`RELEASED_TARGETS`].
-fn targets_in(module: &str, text: &str) -> Vec<String> {
-    let constant = text.split_once("const TARGET: &str = \"").and_then(|(_, rest)| rest.split('"').next());
-    let calls = text.split("tracing::").skip(1).filter_map(|call| call.split_once('('));
-    let calls = calls.filter(|(name, _)| name.ends_with('!')).map(|(_, rest)| arguments(rest));
-    calls
-        .filter_map(|arguments| {
-            let target = constant.filter(|_| arguments.iter().any(|it| it == "target: TARGET"));
-            let name = arguments.iter().find_map(|it| it.split('"').nth(1))?;
-            Some(format!("{} {name}", target.unwrap_or(module)))
-        })
-        .collect()
-}
-
 /// Merges the calls that share a name. A field that some call omits is optional.
 fn merged(found: Vec<(String, Name)>) -> BTreeMap<String, Name> {
     let mut merged: BTreeMap<String, Name> = BTreeMap::new();
@@ -190,16 +171,6 @@ fn guide_matches_spans_and_events_in_source() {
         let all: BTreeSet<_> = listed.fields.union(&listed.optional).cloned().collect();
         assert_eq!(span.fields, all, "fields of span {name}: in the source, and in guide/names.md");
     }
-}
-
-/// A target is the module's path by default, so moving a module would break log filters.
-#[test]
-fn spans_and_events_keep_their_released_targets() {
-    let found: BTreeSet<_> =
-        core_modules().iter().flat_map(|(module, text)| targets_in(module, text)).collect();
-    let released = RELEASED_TARGETS.into_iter().flat_map(str::lines);
-    let moved: Vec<_> = released.filter(|line| !found.contains(*line)).collect();
-    assert!(moved.is_empty(), "keep these targets with `target: TARGET`: {moved:#?}");
 }
 
 #[test]

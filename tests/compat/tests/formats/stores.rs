@@ -24,13 +24,14 @@ use crate::bank::{
 };
 use crate::msgpack::Shape;
 
-const RELEASES: [&str; 7] = ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a"];
+const RELEASES: [&str; 8] =
+    ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
 /// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.
 const SNAPSHOT_TERM: u64 = 3;
 /// These have a third node of each kind that stores its state once. It has no snapshot, and crashed too.
-const RELEASES_THAT_FLUSH: [&str; 4] = ["4aa9991", "5a74f3f", "d9c9af3", "207718a"];
+const RELEASES_THAT_FLUSH: [&str; 5] = ["4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
 /// After this term, that node flushed its state, purged its log and removed its snapshot.
 const FLUSH_TERM: u64 = 4;
 
@@ -251,31 +252,20 @@ fn redb() -> openconsensus_redb::Options {
     openconsensus_redb::Options { state_sync_idle_ms: 1 << 40, ..Default::default() }
 }
 
+fn redb_stores(path: &Path) -> openconsensus_redb::StoresBuilder<MessagePackCodec> {
+    openconsensus_redb::StoresBuilder::with_codec(path, &identity(), MessagePackCodec).options(redb())
+}
+
 #[test]
-#[expect(deprecated, reason = "opens the stores as the release did")]
 fn the_wal_and_the_redb_state_of_format_4_open_intact() {
-    let open = |path: &Path| {
-        openconsensus_redb::open_with_codec_and_options(
-            path,
-            &identity(),
-            Bank,
-            MessagePackCodec,
-            &wal(),
-            &redb(),
-        )
-        .unwrap()
-    };
+    let open = |path: &Path| redb_stores(path).wal(wal()).open(Bank).unwrap();
     check("redb-wal", TERMS, open);
     block_on(check_flushed("redb-wal", open));
 }
 
 #[test]
-#[expect(deprecated, reason = "opens the stores as the release did")]
 fn the_redb_log_of_format_4_opens_intact() {
-    check("redb-log", TERMS, |path| {
-        openconsensus_redb::open_in_redb_with_codec(path, &identity(), Bank, MessagePackCodec, &redb())
-            .unwrap()
-    });
+    check("redb-log", TERMS, |path| redb_stores(path).open_in_redb(Bank).unwrap());
 }
 
 #[test]

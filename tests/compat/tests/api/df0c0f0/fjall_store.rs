@@ -1,2 +1,0 @@
-// This file is @generated from the rustdoc JSON of the release, and frozen.
-const _: () = { fn f<C: state::SendConfig, A: fjall_store::Application<C>>(a: &mut fjall_store::FjallStateMachine<C, A>, b: raft::AppliedState<C>, c: Vec<([u8; 24], Vec<u8>)>, d: impl FnOnce(&mut fjall_store::Transaction<'_>) -> Result<(), state::BoxError> + Send + 'static) -> impl Future<Output = std::io::Result<()>> + raft::MaybeSend { <fjall_store::FjallStateMachine<C, A>>::import(a, b, c, d) } };

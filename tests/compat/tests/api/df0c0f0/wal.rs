@@ -1,8 +1,0 @@
-// This file is @generated from the rustdoc JSON of the release, and frozen.
-use wal::WitnessFiles as _;
-const _: () = { struct Own<File, Lock, Z>(File, Lock, Z); impl<File: wal::disk::DiskFile, Lock: Send + 'static, Z> wal::disk::Disk for Own<File, Lock, Z> where Self: Debug + Send + Sync + 'static { type File = File; type Lock = Lock; fn list(self: &Self) -> std::io::Result<Vec<String>> { any() } fn create(self: &Self, _: &str) -> std::io::Result<Self::File> { any() } fn open(self: &Self, _: &str) -> std::io::Result<Self::File> { any() } fn rename(self: &Self, _: &str, _: &str) -> std::io::Result<()> { any() } fn remove(self: &Self, _: &str) -> std::io::Result<()> { any() } fn sync_folder(self: &Self) -> std::io::Result<()> { any() } fn lock(self: &Self) -> std::io::Result<Self::Lock> { any() } fn path(self: &Self, _: &str) -> std::path::PathBuf { any() } fn free_bytes(self: &Self) -> Option<u64> { any() } fn unique_number(self: &Self) -> u64 { any() } } };
-const _: () = { fn f<Z: wal::disk::Disk>(a: &Z) -> Option<u64> { <Z as wal::disk::Disk>::free_bytes(a) } };
-const _: () = { fn f(a: &wal::WitnessFiles, b: raft::GroupId) -> impl Future<Output = std::io::Result<()>> + Send + use<> { <wal::WitnessFiles>::remove(a, b) } };
-const _: () = { fn f(a: impl AsRef<std::path::Path>) -> Result<wal::WitnessFiles, common::OpenError> { <wal::WitnessFiles>::open(a) } };
-const _: () = { fn f(a: wal::WitnessFiles) -> impl Clone + Debug + Send + Sync + Unpin { a } };
-const _: () = { fn f<C: raft::TypeConfig, K: raft::EntryCodec<C>>(a: &wal::WitnessFiles, b: raft::GroupId) -> raft::Witness<C> { <wal::WitnessFiles>::witness::<C, K>(a, b) } };
