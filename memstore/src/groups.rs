@@ -76,7 +76,8 @@ impl Groups<Kv> for MemGroups {
         Ok(())
     }
 
-    fn invited(&self, group: GroupId, id: u64) -> bool {
-        !self.lock().removed.contains(&(group, id))
+    fn was_removed(&self, group: GroupId, id: u64) -> bool {
+        let disk = self.lock();
+        disk.removed.contains(&(group, id)) && disk.groups.get(&group).is_none_or(|stored| stored.id != id)
     }
 }

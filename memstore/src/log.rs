@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openconsensus::{
-    Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage, Term, TypeConfig,
+    CommandGuard, Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage, Term, TypeConfig,
 };
 
 /// An in-memory log storage whose writes complete at once.
@@ -104,6 +104,10 @@ impl<C: TypeConfig> RaftLogStorage<C> for MemLog<C> {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.for_writing()?.purge(upto)
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
     }
 }
 

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_compat::CompatExt as _;
 use openconsensus::{
     AnyError, BoxFuture, CodecError, CommandGuard, ConfigError, EntryCodec, InstallSnapshot,
-    InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, Receiver, Schema,
-    SnapshotStream, TypeConfig,
+    InstallSnapshotResponse, Message, NetworkError, RaftNetwork, Receiver, Schema, SnapshotStream,
+    TypeConfig,
 };
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ use crate::wire::handshake::LocalNode;
 ///
 /// There are two connections to each peer, opened on demand: one for appends, and one for all other messages. A
 /// snapshot transfer opens a third.
-pub struct GrpcNetwork<C: TypeConfig, K = PostcardCodec> {
+pub struct GrpcNetwork<C: TypeConfig, K> {
     shared: Arc<Shared<C>>,
     codec: PhantomData<fn() -> K>,
 }
@@ -97,8 +97,7 @@ where
         Self::new(config, id)
     }
 
-    /// Like [`with_codec`](Self::with_codec), but only the type names the codec. `GrpcNetwork::<C>::new` uses postcard.
-    /// Without any type arguments, the compiler usually cannot infer the codec, and asks for type annotations.
+    /// Like [`with_codec`](Self::with_codec), but the type names the codec: `GrpcNetwork::<C, K>::new`.
     ///
     /// # Errors
     ///

@@ -144,6 +144,14 @@ pub enum OpenError<C: TypeConfig> {
         /// The existing node.
         present: C::NodeId,
     },
+    /// The node was removed from this host, and would come back empty. See [`Groups::was_removed`](crate::Groups::was_removed).
+    #[error(
+        "node {id} was removed from this host: use a new node or group id, or first create its stores with `Groups::open`, as a restore does"
+    )]
+    Removed {
+        /// The requested node.
+        id: C::NodeId,
+    },
     /// The id maps to another host. Correct it or [`TypeConfig::host`].
     #[error("node {id} belongs on host {}, and this is host {host}", C::host(*id))]
     OtherHost {

@@ -262,7 +262,7 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// # Errors
     ///
-    /// The stores cannot be opened, or the group has another node here. Other groups are unaffected.
+    /// The stores cannot be opened, the group has another node here, or this node was removed here. Other groups are unaffected.
     pub async fn open(&self, group: GroupId, id: C::NodeId) -> Result<Raft<C>, OpenError<C>> {
         if C::host(id) != self.inner.id {
             return Err(OpenError::OtherHost { id, host: self.inner.id });

@@ -60,11 +60,11 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         None
     }
 
-    /// How this network encodes commands, so that the node rejects those that would not arrive intact. Called once, at start. The
-    /// default, `None`, suits a network that does not encode. A wrapper must forward it.
-    fn command_guard(&self) -> Option<CommandGuard<C>> {
-        None
-    }
+    /// How this network encodes commands, so that the node rejects those that would not arrive intact. Called once, at start.
+    ///
+    /// Return `Some(CommandGuard::of::<K>())` for the codec `K`, or [`CommandGuard::of_serde_format`]. Return `None` only if the network
+    /// passes messages on without encoding them.
+    fn command_guard(&self) -> Option<CommandGuard<C>>;
 
     /// The largest encoded message that this network carries. The node rejects a command that would not fit into one. Called once, at
     /// start. The default, `None`, means no limit. A wrapper must forward it.

@@ -3,7 +3,6 @@
 mod batch;
 pub(crate) mod first_term;
 mod free_space;
-pub(crate) mod hidden;
 pub(crate) mod observed;
 pub(crate) mod owner;
 mod position;
@@ -127,11 +126,11 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     /// beyond the last entry, the log becomes empty and the next entry is `upto.index + 1`.
     fn purge(&mut self, upto: LogId) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start. The default,
-    /// `None`, suits a store that does not encode. A wrapper must forward it.
-    fn command_guard(&self) -> Option<CommandGuard<C>> {
-        None
-    }
+    /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start.
+    ///
+    /// Return `Some(CommandGuard::of::<K>())` for the codec `K`, or [`CommandGuard::of_serde_format`]. Return `None` only if the store
+    /// keeps commands without encoding them.
+    fn command_guard(&self) -> Option<CommandGuard<C>>;
 
     /// A gauge of the free space on this store's disk, from which the node derives the default of
     /// [`log_hold_bytes_max`](crate::NodeOptions::log_hold_bytes_max). Called once, at start; update the gauge as the log grows and
@@ -242,10 +241,8 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// Loads the stored [session rows](ApplyBatch::session_rows) with [`Sessions::load`]. Called after
     /// [`applied_state`](Self::applied_state) and after each snapshot install, so snapshots must contain all rows.
     ///
-    /// The default, `None`, disables session writes. A wrapper must forward it.
-    fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        std::future::ready(Ok(None))
-    }
+    /// `None` disables session writes. With `Some`, the node stops if [`apply`](Self::apply) does not take the rows.
+    fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend;
 
     /// The cluster name and id that this state was opened with, which are [checked](crate::Owner) once, at start. The default, `None`,
     /// skips the check. A wrapper must forward it.
@@ -282,7 +279,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
         true
     }
 
-    /// Whether this is a [`Witness`](crate::Witness). The default is `false`. A wrapper must forward it.
+    /// Whether this is a [`Witness`](crate::Witness). The default is `false`. A witness whose wrapper does not forward this stops its node.
     fn is_witness(&self) -> bool {
         false
     }

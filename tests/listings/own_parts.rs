@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use futures::{SinkExt, StreamExt, stream};
-use openconsensus::{
+use openconsensus::{Sessions, CommandGuard, 
     AnyError, AppliedState, ApplyBatch, BoxFuture, Config, InstallSnapshot, InstallSnapshotResponse, Message,
     NetworkError, Raft, RaftStateMachine, Receiver, RequestNetwork, RequestNetworkLimits, RequestTransport,
     Snapshot, SnapshotMeta, SnapshotStream, TokioRuntime, TypeConfig, snapshot_stream,
@@ -90,6 +90,8 @@ impl RaftStateMachine<Counter> for Sum {
         *self.0.lock().unwrap() = State { applied, sum, snapshot: Some((meta, sum)) };
         Ok(())
     }
+
+async fn sessions(&mut self) -> io::Result<Option<Sessions<Counter>>> { Ok(None) }
 }
 
 // 3. The network.
@@ -143,6 +145,8 @@ impl RequestTransport<Counter> for InProcess {
         };
         delivered.map_err(|error| NetworkError::Aborted(AnyError::new(&error)))
     }
+
+fn command_guard(&self) -> Option<CommandGuard<Counter>> { None }
 }
 
 // 4. Three nodes.

@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use openconsensus::{
-    AsyncRuntime, BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError,
-    Raft, RaftNetwork, Receiver, Schema, SnapshotStream, TypeConfig,
+    AsyncRuntime, BoxFuture, CommandGuard, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message,
+    NetworkError, Raft, RaftNetwork, Receiver, Schema, SnapshotStream, TypeConfig,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -331,6 +331,10 @@ impl<C: TypeConfig> RaftNetwork<C> for MemNetworkNode<C> {
         _node: &C::Node,
     ) -> BoxFuture<'static, Result<Schema, NetworkError>> {
         Box::pin(std::future::ready(Ok(C::SCHEMA)))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
     }
 }
 

@@ -149,12 +149,12 @@ fn text<K: AsRef<[u8]>, V: AsRef<[u8]>>(rows: impl IntoIterator<Item = (K, V)>) 
 }
 
 #[test]
-fn suite_tells_of_hidden_sessions_and_durability() {
+fn suite_tells_of_hidden_durability() {
     let open = |disk: &KvDisk| Ok(Short(MemStateMachine::persistent(disk)));
     let report = block_on(check_state_machine(&parts(KvDisk::new, open, |it| {
         text(it.0.reader().scan(.., usize::MAX))
     })));
-    assert_eq!(report.failed(), ["what_it_stores_of_sessions_is_part_of_its_state"], "{report}");
+    report.assert_passed();
     assert!(report.untested().concat().contains("`make_durable`"), "{report}");
 }
 

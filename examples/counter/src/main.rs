@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use openconsensus::{ApplyBatch, Config, InitializeError, Raft, TokioRuntime, TypeConfig};
+use openconsensus::{ApplyBatch, Config, InitializeError, PostcardCodec, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
 use openconsensus_redb::{Application, BoxError, Identity, StateTable, StoresBuilder, Transaction};
@@ -54,8 +54,10 @@ async fn main() -> anyhow::Result<()> {
     let (wal, mut running) = (WalOptions { segment_bytes: 1 << 20, ..Default::default() }, BTreeMap::new());
     for (&id, address) in &nodes {
         let (server, owner) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
-        let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counter"), id)?;
-        let (log, db) = StoresBuilder::new(format!("{dir}/{id}"), &owner).wal(wal.clone()).open(Counter)?;
+        let network = GrpcNetwork::<Counter, PostcardCodec>::new(GrpcConfig::new("counter"), id)?;
+        let (log, db) = StoresBuilder::with_codec(format!("{dir}/{id}"), &owner, PostcardCodec)
+            .wal(wal.clone())
+            .open(Counter)?;
         let reader = db.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, db).await?;
         running.insert(id, (raft.clone(), reader, server.serve(network.service(raft), None)));

@@ -52,7 +52,7 @@ impl Application<Self> for Counter {
 }
 
 /// Opens all counters of a host: one log and one database.
-fn open(dir: &Path, host: u64) -> Result<RedbGroups<Counter>, OpenError> {
+fn open(dir: &Path, host: u64) -> Result<RedbGroups<Counter, PostcardCodec>, OpenError> {
     RedbGroups::open(dir, &Identity::new("counter-groups", host), Counter, PostcardCodec)
 }
 
@@ -72,7 +72,7 @@ async fn main() -> anyhow::Result<()> {
         let server = GrpcServer::bind(address).await?;
         // The memberships have the ports of the first run.
         let addresses = nodes.clone();
-        let network = GrpcNetwork::<Counter>::new(GrpcConfig::new("counters"), id)?
+        let network = GrpcNetwork::<Counter, PostcardCodec>::new(GrpcConfig::new("counters"), id)?
             .with_resolver(move |host, _| addresses.get(&host).cloned());
         let config = Config { election_timeout_ms: 1000, ..Config::default() };
         let options = groups.host_options();

@@ -7,7 +7,7 @@ mod pages;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{Freshness, Index, Raft};
+use openconsensus::{Freshness, Index, PostcardCodec, Raft};
 use openconsensus_memstore::kv::{self, Kv};
 use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_redb::kv::KvReader;
@@ -51,7 +51,7 @@ impl KvService {
         raft: Raft<Kv>,
         (reader, changes): (KvReader, Arc<Changes>),
         scan_time_max: Duration,
-        network: GrpcNetwork<Kv>,
+        network: GrpcNetwork<Kv, PostcardCodec>,
         info: NodeInfo,
         settings: Settings,
     ) -> Self {

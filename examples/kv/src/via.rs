@@ -42,7 +42,7 @@ impl Detours for BTreeMap<String, String> {
 #[deprecated(note = "use `GrpcNetwork::with_resolver`")]
 pub struct Via<C: TypeConfig, D> {
     /// The underlying network.
-    pub network: GrpcNetwork<C>,
+    pub network: GrpcNetwork<C, PostcardCodec>,
     /// The overrides.
     pub detours: D,
 }

@@ -8,8 +8,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::channel::mpsc::UnboundedSender;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entry, GroupId, Membership, Payload, RaftStateMachine, Snapshot,
-    SnapshotMeta, Term, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, Entry, GroupId, Membership, Payload, RaftStateMachine, Sessions,
+    Snapshot, SnapshotMeta, Term, snapshot_stream,
 };
 
 use crate::Shard;
@@ -339,6 +339,10 @@ impl RaftStateMachine<Shard> for RegionMachine {
         }
         self.applied = applied;
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Shard>>> {
+        Ok(None)
     }
 }
 

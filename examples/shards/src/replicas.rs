@@ -196,6 +196,10 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
     }
 
     /// A replica that comes from a split is made by applying it, with its data. An empty one would be taken for another store.
+    fn was_removed(&self, group: GroupId, id: u64) -> bool {
+        matches!(self.store.read().and_then(|view| view.was_removed(group, id)), Ok(true))
+    }
+
     fn invited(&self, group: GroupId, id: u64) -> bool {
         let was_removed = self.store.read().and_then(|view| view.was_removed(group, id));
         !comes_from_split(id) && matches!(was_removed, Ok(false))

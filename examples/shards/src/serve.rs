@@ -8,7 +8,9 @@ use crate::cli::TlsArgs;
 use clap::Args;
 use cli_common::outcome::{Exit, Failure, Result};
 use cli_common::signals::Signals;
-use openconsensus::{AsyncRuntime, Config, Host, HostOptions, NodeOptions, TokioRuntime, Tuning};
+use openconsensus::{
+    AsyncRuntime, Config, Host, HostOptions, NodeOptions, PostcardCodec, TokioRuntime, Tuning,
+};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
 use openconsensus_service::address::parse_detour;
 use openconsensus_service::address::{has_any_port, parse_list, parse_port, parse_reachable};
@@ -181,11 +183,11 @@ async fn start_host<L: Logs>(
     args: &ServeArgs,
     tls: Option<Tls>,
     replicas: &Replicas<L>,
-) -> Result<(Host<Shard>, GrpcNetwork<Shard>)> {
+) -> Result<(Host<Shard>, GrpcNetwork<Shard, PostcardCodec>)> {
     let mut config = GrpcConfig::new("shards");
     config.client_connections_max = open_files::client_connections_max(config.client_connections_max);
     let network = match tls {
-        Some(tls) => GrpcNetwork::<Shard>::with_connector(config, tls, args.id),
+        Some(tls) => GrpcNetwork::<Shard, PostcardCodec>::with_connector(config, tls, args.id),
         None => GrpcNetwork::new(config, args.id),
     };
     let network = network.map_err(Failure::refused)?;

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{Stream, StreamExt, future, stream};
-use openconsensus::{
-    EntryCodec, InstallSnapshot, Message, PostcardCodec, Receiver, SnapshotPart, TypeConfig,
-};
+use openconsensus::{EntryCodec, InstallSnapshot, Message, Receiver, SnapshotPart, TypeConfig};
 use prost::Message as _;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -41,7 +39,7 @@ use crate::wire::{compression, versions};
 ///
 /// Serve it with [`GrpcServer`](crate::GrpcServer), or add it to any tonic server with
 /// [`into_server`](Self::into_server).
-pub struct GrpcService<C: TypeConfig, K = PostcardCodec> {
+pub struct GrpcService<C: TypeConfig, K> {
     inner: Arc<Inner<C>>,
     check: Option<Arc<Check<C>>>,
     codec: PhantomData<fn() -> K>,
@@ -78,7 +76,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
     /// #[derive(Clone)]
     /// struct CertificateOf(u64);
     ///
-    /// # fn strict<C: TypeConfig<NodeId = u64>>(service: GrpcService<C>) -> GrpcService<C> where PostcardCodec: EntryCodec<C> {
+    /// # fn strict<C: TypeConfig<NodeId = u64>>(service: GrpcService<C, PostcardCodec>) -> GrpcService<C, PostcardCodec> where PostcardCodec: EntryCodec<C> {
     /// service.with_check(|connection, id| match connection.get::<CertificateOf>() {
     ///     Some(CertificateOf(owner)) if *owner == id => Ok(()),
     ///     Some(CertificateOf(owner)) => Err(format!("its certificate is that of node {owner}")),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use openconsensus::PostcardCodec;
 use openconsensus_harness::{Proxy, ProxyOptions};
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
 use openconsensus_network_grpc::{CONNECTION_LIMIT_KEY, GrpcConfig, GrpcNetwork, GrpcServer, Services};
@@ -112,7 +113,7 @@ async fn peer_only_port_has_no_client_slots() {
     let no_timeout = GrpcConfig { keepalive_timeout_ms: 3_600_000, ..config() };
     let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr();
-    let network = GrpcNetwork::<Blob>::new(no_timeout, 2).unwrap();
+    let network = GrpcNetwork::<Blob, PostcardCodec>::new(no_timeout, 2).unwrap();
     let _serving = server.serve(network.service(Recorder::default()), None);
     let mut idle = Vec::new();
     for _ in 0..100 {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openconsensus::{
-    ChangeMembershipError, Config, MembershipChange, Raft, RoleName, Standing, TokioRuntime, Tuning,
-    WriteError,
+    ChangeMembershipError, Config, MembershipChange, PostcardCodec, Raft, RoleName, Standing, TokioRuntime,
+    Tuning, WriteError,
 };
 use openconsensus_harness::Proxy;
 use openconsensus_memstore::kv::{Command, Kv};
@@ -51,7 +51,7 @@ struct Running {
     address: String,
     raft: Raft<Kv>,
     reader: KvReader,
-    network: GrpcNetwork<Kv>,
+    network: GrpcNetwork<Kv, PostcardCodec>,
     serving: Serving,
 }
 
@@ -59,7 +59,7 @@ impl Running {
     async fn start(stores: Stores, config: Config, listen: &str) -> Self {
         let server = GrpcServer::bind(listen).await.unwrap();
         let address = server.local_addr().to_string();
-        let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("cluster"), stores.id).unwrap();
+        let network = GrpcNetwork::<Kv, PostcardCodec>::new(GrpcConfig::new("cluster"), stores.id).unwrap();
         let machine = MemStateMachine::persistent(&stores.disk);
         let reader = machine.reader();
         let raft = Raft::start(stores.id, config, TokioRuntime, network.clone(), stores.log.clone(), machine)

@@ -207,7 +207,7 @@ impl Recorder {
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) address: String,
-    pub(crate) network: GrpcNetwork<Blob>,
+    pub(crate) network: GrpcNetwork<Blob, PostcardCodec>,
     pub(crate) recorder: Recorder,
     pub(crate) serving: Serving,
 }
@@ -220,7 +220,7 @@ impl Node {
     pub(crate) async fn start_with(id: u64, config: GrpcConfig, recorder: Recorder, listen: &str) -> Self {
         let server = GrpcServer::bind(listen).await.unwrap();
         let address = server.local_addr().to_string();
-        let network = GrpcNetwork::<Blob>::new(config, id).unwrap();
+        let network = GrpcNetwork::<Blob, PostcardCodec>::new(config, id).unwrap();
         let serving = server.serve(network.service(recorder.clone()), Some(Services::default()));
         Self { id, address, network, recorder, serving }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::channel::mpsc;
 use futures::stream;
-use openconsensus::{NetworkError, RaftNetwork, snapshot_stream};
+use openconsensus::{NetworkError, PostcardCodec, RaftNetwork, snapshot_stream};
 use openconsensus_network_grpc::{ByteStream, Connector, GrpcConfig, GrpcNetwork, PeerErrorKind};
 use tokio::io::DuplexStream;
 use tokio::time::{Instant, sleep};
@@ -36,7 +36,7 @@ impl Connector for Pipes {
 
 impl Pipes {
     /// Starts node `id` at `address`, on a plain tonic server.
-    fn start(&self, id: u64, address: &str) -> (GrpcNetwork<Blob>, Recorder) {
+    fn start(&self, id: u64, address: &str) -> (GrpcNetwork<Blob, PostcardCodec>, Recorder) {
         let connections = self.listen(address);
         let network = GrpcNetwork::with_connector(config(), self.clone(), id).unwrap();
         let recorder = Recorder::default();
@@ -89,7 +89,7 @@ impl Connector for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_peer_without_messages_is_not_dialled_until_it_has_one() {
     let (dialer, address, began) = (Slow::default(), "two:1".to_owned(), Instant::now());
-    let network = GrpcNetwork::<Blob>::with_connector(config(), dialer.clone(), 1).unwrap();
+    let network = GrpcNetwork::<Blob, PostcardCodec>::with_connector(config(), dialer.clone(), 1).unwrap();
     network.send(2, Some(&address), vec![heartbeat(1), append(1, 10)]);
     sleep(Duration::from_secs(600)).await; // paces the messages
     let last = *dialer.2.lock().unwrap().last().unwrap() - began;
@@ -105,7 +105,7 @@ async fn a_connect_beyond_the_timeout_succeeds_at_the_second_attempt() {
     let (dialer, began) =
         (Slow(Pipes::default(), Duration::from_millis(1100), Arc::default()), Instant::now());
     let config = GrpcConfig::new(config().cluster);
-    let network = GrpcNetwork::<Blob>::with_connector(config, dialer.clone(), 1).unwrap();
+    let network = GrpcNetwork::<Blob, PostcardCodec>::with_connector(config, dialer.clone(), 1).unwrap();
     let (_second, recorder) = dialer.0.start(2, "two:1");
     while recorder.received().urgent.is_empty() {
         assert!(began.elapsed() < Duration::from_millis(2500));
@@ -123,7 +123,8 @@ struct CertificateOf(u64);
 async fn custom_check_rejects_impersonation() {
     let pipes = Pipes::default();
     let ((one, _), (three, _)) = (pipes.start(1, "one:1"), pipes.start(3, "three:1"));
-    let (network, recorder) = (GrpcNetwork::<Blob>::new(config(), 2).unwrap(), Recorder::default());
+    let (network, recorder) =
+        (GrpcNetwork::<Blob, PostcardCodec>::new(config(), 2).unwrap(), Recorder::default());
     let service = network.service(recorder.clone()).with_check(|connection, id| {
         let CertificateOf(owner) = connection.get().expect("the interceptor adds it");
         if *owner == id { Ok(()) } else { Err(format!("its certificate is that of node {owner}")) }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use openconsensus::{
-    Config, Entry, Host, LogId, Membership, Payload, Raft, RaftLogStorage, StartError, TokioRuntime,
+    Config, Entry, Host, LogId, Membership, Payload, PostcardCodec, Raft, RaftLogStorage, StartError,
+    TokioRuntime,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
@@ -13,7 +14,7 @@ use crate::common::config;
 
 #[tokio::test(start_paused = true)]
 async fn mismatched_network_id_is_rejected_if_node_has_peers() {
-    let network = |id| GrpcNetwork::<Kv>::new(config(), id).unwrap();
+    let network = |id| GrpcNetwork::<Kv, PostcardCodec>::new(config(), id).unwrap();
     let log = MemLog::new();
     let start = |id| {
         Raft::start(
@@ -46,7 +47,7 @@ async fn mismatched_network_id_is_rejected_if_node_has_peers() {
 async fn bootstrap_names_the_network_that_was_given_the_wrong_id() {
     let (mut nodes, mut addresses) = (Vec::new(), BTreeMap::new());
     for id in 1..=2 {
-        let network = GrpcNetwork::<Kv>::new(config(), 1).unwrap();
+        let network = GrpcNetwork::<Kv, PostcardCodec>::new(config(), 1).unwrap();
         let (log, machine) = (MemLog::new(), MemStateMachine::volatile(&KvDisk::new()));
         let raft =
             Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, machine).await.unwrap();
@@ -61,7 +62,7 @@ async fn bootstrap_names_the_network_that_was_given_the_wrong_id() {
 
 #[tokio::test]
 async fn owner_names_the_codec() {
-    use openconsensus::{EntryCodec, PostcardCodec, RaftNetwork};
+    use openconsensus::{EntryCodec, RaftNetwork};
     let owner = crate::common::Node::start(1).await.network.owner().unwrap();
     assert_eq!(owner.codec(), Some(<PostcardCodec as EntryCodec<crate::common::Blob>>::NAME));
 }

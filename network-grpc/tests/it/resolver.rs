@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures::stream;
-use openconsensus::{Config, Host, RaftNetwork, TokioRuntime, snapshot_stream};
+use openconsensus::{Config, Host, PostcardCodec, RaftNetwork, TokioRuntime, snapshot_stream};
 use openconsensus_memstore::MemGroups;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::{GrpcNetwork, GrpcServer};
@@ -51,7 +51,7 @@ async fn hosts_reconnect_after_all_addresses_change() {
         let mut running = Vec::new();
         for ((id, server), disk) in (1..).zip(servers).zip(&disks) {
             let resolved = addresses.clone();
-            let network = GrpcNetwork::<Kv>::new(config(), id)
+            let network = GrpcNetwork::<Kv, PostcardCodec>::new(config(), id)
                 .unwrap()
                 .with_resolver(move |host, _| has_moved.then(|| resolved[&host].clone()));
             let config = Config { election_timeout_ms: 500, ..Config::default() };

@@ -1,6 +1,6 @@
 //! Nodes that run on smol and communicate over gRPC. No test thread enters a tokio runtime.
 
-use openconsensus::{Config, Raft, SmolRuntime};
+use openconsensus::{Config, PostcardCodec, Raft, SmolRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{KvDisk, MemLog, MemStateMachine};
 use openconsensus_network_grpc::{GrpcNetwork, GrpcServer, with_tokio};
@@ -13,7 +13,7 @@ fn a_learner_on_smol_gets_a_snapshot_and_entries() {
         let mut nodes = Vec::new();
         for id in [1, 2] {
             let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
-            let network = with_tokio(|| GrpcNetwork::<Kv>::new(config(), id)).unwrap();
+            let network = with_tokio(|| GrpcNetwork::<Kv, PostcardCodec>::new(config(), id)).unwrap();
             let machine = MemStateMachine::volatile(&KvDisk::new());
             let reader = machine.reader();
             let raft =

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use futures::{StreamExt, stream};
+use openconsensus::PostcardCodec;
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -75,7 +76,7 @@ async fn calls_over_the_limit_wait_and_peers_need_only_one() {
     let server =
         GrpcServer::bind("127.0.0.1:0").await.unwrap().with_calls_per_connection_max(NonZeroU32::MIN);
     let (address, recorder) = (server.local_addr().to_string(), Recorder::default());
-    let network = GrpcNetwork::<Blob>::new(config(), 2).unwrap();
+    let network = GrpcNetwork::<Blob, PostcardCodec>::new(config(), 2).unwrap();
     let _serving = server.serve(network.service(recorder.clone()), None);
     let client = RaftClient::connect(format!("http://{address}")).await.unwrap();
     let call = || {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream;
-use openconsensus::{RaftNetwork, snapshot_stream};
+use openconsensus::{PostcardCodec, RaftNetwork, snapshot_stream};
 use openconsensus_harness::Proxy;
 use openconsensus_network_grpc::{
     GrpcConfig, GrpcNetwork, GrpcServer, PeerErrorKind, Subject, Tls, TlsConfig, TlsError,
@@ -138,7 +138,7 @@ async fn start(id: u64, tls: &Tls) -> Node {
     let address = server.local_addr().to_string();
     // On a busy machine, handshakes and draining a replaced connection can be slow.
     let config = GrpcConfig { connect_timeout_ms: 20_000, ..config() };
-    let network = GrpcNetwork::<Blob>::with_connector(config, tls.clone(), id).unwrap();
+    let network = GrpcNetwork::<Blob, PostcardCodec>::with_connector(config, tls.clone(), id).unwrap();
     let recorder = Recorder::default();
     let serving = server.serve(network.service(recorder.clone()), None);
     Node { id, address, network, recorder, serving }

@@ -262,12 +262,12 @@ async fn bind_error_names_address() {
 #[tokio::test]
 async fn network_rejects_invalid_config() {
     let wrong = GrpcConfig { queue_messages_max: 0, ..config() };
-    let error = GrpcNetwork::<Blob>::new(wrong, 1).unwrap_err();
+    let error = GrpcNetwork::<Blob, PostcardCodec>::new(wrong, 1).unwrap_err();
     assert!(matches!(&error, NewNetworkError::Config(error) if error.name == "queue_messages_max"));
 }
 
 #[test]
 fn network_requires_tokio_runtime() {
-    let error = GrpcNetwork::<Blob>::new(config(), 1).unwrap_err();
+    let error = GrpcNetwork::<Blob, PostcardCodec>::new(config(), 1).unwrap_err();
     assert_eq!(error, NewNetworkError::NoRuntime);
 }

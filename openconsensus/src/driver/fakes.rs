@@ -486,7 +486,8 @@ impl RaftStateMachine<U64> for FakeStateMachine {
         !self.with(|state| state.is_inline)
     }
 
-    async fn apply(&mut self, batch: ApplyBatch<U64>) -> io::Result<Vec<u64>> {
+    async fn apply(&mut self, mut batch: ApplyBatch<U64>) -> io::Result<Vec<u64>> {
+        batch.probe_session_rows().store(true, Ordering::Relaxed);
         let fault = self.with(|state| state.apply_fault);
         let this = self.clone();
         poll_fn(|cx| {
@@ -666,5 +667,9 @@ impl RaftNetwork<U64> for FakeNetwork {
     fn peer_schema(&self, _peer: u64, _node: &()) -> BoxFuture<'static, Result<crate::Schema, NetworkError>> {
         assert!(!self.with(|state| state.panics), "a bug in peer_schema");
         Box::pin(std::future::ready(Err(crate::network::no_schema_exchange())))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<U64>> {
+        None
     }
 }

@@ -15,12 +15,12 @@ use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
 use crate::session::Sessions;
-use crate::storage::{LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
-use crate::storage::{hidden, owner};
+use crate::storage::owner;
+use crate::storage::{LogState, RaftLogStorage, RaftStateMachine};
 use crate::types::{GroupId, TypeConfig};
 
 use super::hosting::host_context::HostContext;
-use super::recovery::recover::{CachingReader, corruption, load, recover, state_machine_error};
+use super::recovery::recover::{corruption, load, recover, state_machine_error};
 use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
 use super::snapshot::first_flush::FirstFlush;
@@ -148,7 +148,8 @@ async fn start<C: TypeConfig>(
     let applied = recovered.applied.clone();
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
     let flush = state_machine.make_durable();
-    let probes_sessions = report_start(&recovered, &cached, sessions.is_some(), flush.is_some());
+    report_start(&recovered, sessions.is_some(), flush.is_some());
+    let is_row_check_due = sessions.is_some() && !state_machine.is_witness();
     let reader = cached.log;
     let now = runtime.now();
     let stored = log_state(&recovered);
@@ -184,7 +185,7 @@ async fn start<C: TypeConfig>(
         reader,
         applied,
         sessions,
-        probes_sessions,
+        is_row_check_due,
         runtime,
         shared: shared.clone(),
     };
@@ -195,32 +196,25 @@ async fn start<C: TypeConfig>(
     Ok(shared)
 }
 
-/// Logs the start. Warns if the stored data shows that the state machine has had methods which it now leaves at their defaults. Returns whether
-/// only the first batch can tell that it hides sessions.
-fn report_start<C: TypeConfig>(
-    recovered: &Recovered<C>,
-    log: &CachingReader<C, impl RaftLogReader<C>>,
-    has_sessions: bool,
-    has_flush: bool,
-) -> bool {
+/// Logs the start. Warns if the stored data shows that the state machine has had `make_durable`, and now leaves it at its default.
+fn report_start<C: TypeConfig>(recovered: &Recovered<C>, has_sessions: bool, has_flush: bool) {
     tracing::info!(
         name: "raft.started", node = %recovered.id, term = recovered.hard_state.term, purged = %recovered.purged,
         last = %recovered.last, applied = %recovered.applied.last_applied, snapshot = %recovered.snapshot,
         sessions = has_sessions, stored_once = has_flush, "node started"
     );
     if recovered.hard_state.store.is_witness() {
-        return false;
+        return;
     }
     // A split-off group begins with a purged log, and without a snapshot.
     let is_split_off = recovered.applied.membership.membership.is_split_off();
     if !has_flush && recovered.snapshot.index < recovered.purged.index && !is_split_off {
-        hidden::warn_of_durability(&recovered.id);
+        tracing::warn!(
+            name: "raft.durability.hidden", node = %recovered.id,
+            "no snapshot covers the purged log, but the state machine's `make_durable` returns `None`; unless the snapshot was lost, \
+             a wrapper fails to forward that method, and the state will be stored twice"
+        );
     }
-    if !has_sessions && log.has_session_write() {
-        hidden::warn_of_sessions(&recovered.id, "the log has session writes");
-        return false;
-    }
-    !has_sessions
 }
 
 /// Checks the recovered membership against the ids of the node, its store and its network.

@@ -46,12 +46,18 @@ pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         std::future::ready(Ok(Vec::new()))
     }
 
-    /// Whether to [open](Self::open) a new node that another host wants to add to a group. The default is `true`.
-    /// Reject ids that were used before, or a removed node would come back empty.
+    /// Whether node `id` of `group` was [removed](Self::remove) here, and [`open`](Self::open) has not created it again. The host then
+    /// refuses to open it, because it would come back empty. The default, `false`, suits only stores that never remove a group.
+    fn was_removed(&self, _group: GroupId, _id: C::NodeId) -> bool {
+        false
+    }
+
+    /// Whether to [open](Self::open) a new node that another host wants to add to a group. The default accepts each node that
+    /// [was not removed](Self::was_removed).
     ///
     /// Also called if the group has a node here that was invited under another id and, as far as its log shows, never became a member.
     /// Accepting [removes](Self::remove) that node.
-    fn invited(&self, _group: GroupId, _id: C::NodeId) -> bool {
-        true
+    fn invited(&self, group: GroupId, id: C::NodeId) -> bool {
+        !self.was_removed(group, id)
     }
 }

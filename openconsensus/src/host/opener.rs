@@ -81,6 +81,9 @@ where
                 }
                 _ => {}
             }
+            if !matches!(stored, Some(Stored::Node(_))) && groups.was_removed(group, id) {
+                return Err(OpenError::Removed { id });
+            }
             // A stopped node holds its stores until its last task has ended. It stays listed in case this attempt fails.
             let stopped = host.nodes().get(&group).cloned();
             if let Some(stopped) = stopped {

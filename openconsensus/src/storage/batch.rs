@@ -28,6 +28,8 @@ pub struct ApplyBatch<C: TypeConfig> {
     cursor: Option<Cursor>,
     /// Set by [`session_rows`](Self::session_rows), if the batch is [probed](Self::probe_session_rows).
     are_rows_taken: Option<Arc<AtomicBool>>,
+    /// Whether a node that counts as a full replica applies the batch.
+    pub(crate) is_for_full_replica: bool,
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
@@ -67,6 +69,15 @@ impl<C: TypeConfig> ApplyBatch<C> {
         };
         batch.commands -= batch.decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
         Ok(batch)
+    }
+
+    /// Like [`begin`](Self::begin), for a node that counts as a full replica.
+    pub(crate) fn for_full_replica(
+        before: &AppliedState<C>,
+        entries: Entries<C>,
+        sessions: Option<&mut Sessions<C>>,
+    ) -> Result<Self, LogId> {
+        Ok(Self { is_for_full_replica: true, ..Self::begin(before, entries, sessions)? })
     }
 
     /// A batch for a witness, which applies none of the commands.
@@ -114,6 +125,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
             decisions: None,
             cursor: None,
             are_rows_taken: None,
+            is_for_full_replica: false,
         };
         (batch, in_session)
     }
@@ -163,7 +175,9 @@ impl<C: TypeConfig> ApplyBatch<C> {
     }
 
     /// The changes to the session table, given the `responses` to the commands. Store them in order, atomically with the
-    /// batch's effects. Call it for every batch: one row records the schema version in use. A removed key may be absent.
+    /// batch's effects. A removed key may be absent.
+    ///
+    /// Call it in every `apply`, also without commands, or the node stops: one row records the schema version in use.
     ///
     /// # Errors
     ///
@@ -176,8 +190,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
         Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
     }
 
-    /// Returns a flag that [`session_rows`](Self::session_rows) sets. That reveals a store with sessions, even through a wrapper which
-    /// hides them. Not a stable API.
+    /// Returns a flag that [`session_rows`](Self::session_rows) sets. Not a stable API.
     #[doc(hidden)]
     pub fn probe_session_rows(&mut self) -> Arc<AtomicBool> {
         self.are_rows_taken.get_or_insert_default().clone()

@@ -56,6 +56,12 @@ impl<C: TypeConfig> RaftStateMachine<C> for Witness<C> {
     }
 
     async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
+        if batch.is_for_full_replica {
+            return Err(io::Error::other(
+                "a witness runs as a full replica, because its wrapper does not forward `is_witness`; forward that method, and \
+                 replace this node with an empty one",
+            ));
+        }
         batch.advance(&mut self.applied);
         Ok(Vec::new())
     }

@@ -68,9 +68,7 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     }
 
     /// See [`RaftNetwork::command_guard`].
-    fn command_guard(&self) -> Option<CommandGuard<C>> {
-        None
-    }
+    fn command_guard(&self) -> Option<CommandGuard<C>>;
 
     /// The size limit of one call of [`deliver`](Self::deliver). See [`RaftNetwork::message_bytes_max`].
     fn message_bytes_max(&self) -> Option<u64> {

@@ -142,7 +142,8 @@ mod tests {
             reserve: Arc::new(reserve.unwrap()),
             started: Instant::now(),
         };
-        let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("test"), 7).unwrap();
+        let network =
+            GrpcNetwork::<Kv, openconsensus::PostcardCodec>::new(GrpcConfig::new("test"), 7).unwrap();
         let usage = Usage::new(Profile::new("test", "1"), info, Box::new(network), Outcomes::default());
         let disk = usage.disk().await;
         let in_use = || {

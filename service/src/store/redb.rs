@@ -47,7 +47,7 @@ impl<C: NodeTypes + StoredConfig, A: Application<C> + Clone + Sync> Store for Re
     fn open(&self, dir: &Path, identity: &Identity, settings: &StoreOptions) -> Result<Opened<Self>, Error> {
         let mut options = self.options.clone();
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
-        let builder = StoresBuilder::new(dir, identity).codec(MessagePackCodec).options(options);
+        let builder = StoresBuilder::with_codec(dir, identity, MessagePackCodec).options(options);
         let opened = builder.wal(settings.wal(WalOptions::default())).open(self.application.clone());
         Ok(with_reader(opened.map_err(Error::refused)?, RedbStateMachine::reader))
     }

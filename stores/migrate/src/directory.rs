@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use openconsensus::{ClusterId, LogId};
+use openconsensus::{ClusterId, LogId, PostcardCodec};
 use openconsensus_redb::{StoredConfig, Survivor};
 use openconsensus_store_common::{About, Identity, OpenError, files};
 use openconsensus_wal::disk::ReadOnly;
@@ -130,7 +130,7 @@ fn resume(dir: &Path) -> Result<Database, OpenError> {
 
 /// Checks the log and the state in `dir` with the current readers.
 fn verify<C: StoredConfig>(dir: &Path) -> Result<Survivor<C>, OpenError> {
-    let mut node = Survivor::look(dir)?;
+    let mut node = Survivor::look_with_codec(dir, PostcardCodec)?;
     node.log_lost.take().map_or(Ok(node), Err)
 }
 

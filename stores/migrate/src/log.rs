@@ -53,7 +53,16 @@ impl<C: StoredConfig> OldLog<C> {
         match self.store {
             Store::Wal(_) => self.convert_wal::<PostcardCodec>(to, store, membership),
             Store::Redb(_) => self
-                .copy::<PostcardCodec>(RedbLog::open(to, &self.identity)?, store, membership)
+                .copy::<PostcardCodec>(
+                    RedbLog::open_with_codec(
+                        to,
+                        &self.identity,
+                        PostcardCodec,
+                        &openconsensus_redb::Options::default(),
+                    )?,
+                    store,
+                    membership,
+                )
                 .at(&self.path),
         }
     }

@@ -13,7 +13,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use openconsensus::{DeploymentId, EntryCodec, GroupId, Groups, HostOptions, Owner, PostcardCodec, StoreId};
+use openconsensus::{DeploymentId, EntryCodec, GroupId, Groups, HostOptions, Owner, StoreId};
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::Worker;
 use openconsensus_store_state::StoreKind;
@@ -52,7 +52,7 @@ use writer::Fsync;
 ///
 /// Cheap to clone. Dropping the last clone, log and state machine fsyncs the database and closes the files, even if readers remain.
 #[doc(alias = "Multi-Raft")]
-pub struct RedbGroups<C: SendConfig, K: EntryCodec<C> = PostcardCodec> {
+pub struct RedbGroups<C: SendConfig, K: EntryCodec<C>> {
     store: Arc<Store<C>>,
     log: HostLog<C, K>,
     owner: Owner,
@@ -210,7 +210,7 @@ impl<C: SendConfig, K: EntryCodec<C>> Groups<C> for RedbGroups<C, K> {
         Some(self.owner.clone())
     }
 
-    /// Unlike an invitation, this call may reuse the id of a removed node, for example to restore a backup. The node gets a new store
+    /// Unlike an invitation and `Host::open`, this call may reuse the id of a removed node, for example to restore a backup. The node gets a new store
     /// id, so its former group does not mistake it for the old one.
     async fn open(&self, group: GroupId, id: C::NodeId) -> io::Result<(WalLog<C, K>, GroupStateMachine<C>)> {
         let Store { states, registry, .. } = &*self.store;
@@ -249,9 +249,9 @@ impl<C: SendConfig, K: EntryCodec<C>> Groups<C> for RedbGroups<C, K> {
         Ok(self.store.registry.unfinished_removals())
     }
 
-    fn invited(&self, group: GroupId, id: C::NodeId) -> bool {
+    fn was_removed(&self, group: GroupId, id: C::NodeId) -> bool {
         let entry = self.store.registry.entry(group);
-        entry.node.is_some_and(|replica| replica.id == id) || !entry.removed.contains(&id)
+        entry.removed.contains(&id) && entry.node.is_none_or(|replica| replica.id != id)
     }
 }
 

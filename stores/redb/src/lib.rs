@@ -62,7 +62,6 @@
 mod application;
 mod compact;
 mod database;
-mod deprecated;
 mod error;
 pub mod group_commit;
 mod groups;
@@ -79,11 +78,6 @@ mod verified;
 
 pub use application::{Application, StateTable, Transaction};
 pub use compact::{Compaction, compact};
-#[doc(hidden)]
-#[expect(deprecated, reason = "released API")]
-pub use deprecated::{
-    open, open_in_redb, open_in_redb_with_codec, open_with, open_with_codec, open_with_codec_and_options,
-};
 pub use groups::{GroupStateMachine, GroupsOptions, RedbGroups};
 pub use log::{RedbLog, RedbLogReader};
 pub use open::{Stores, StoresBuilder};

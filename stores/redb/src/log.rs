@@ -8,12 +8,11 @@ use std::io;
 use std::path::Path;
 
 use openconsensus::{
-    CommandGuard, Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, PostcardCodec,
-    RaftLogStorage,
+    CommandGuard, Entries, EntryCodec, HardState, Index, LogId, LogState, MaybeSend, RaftLogStorage,
 };
 use openconsensus_store_common::Identity;
 use openconsensus_store_common::worker::Worker;
-use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
+use openconsensus_store_state::{Codec, SendConfig};
 use redb::StorageBackend;
 
 use crate::database::Location;
@@ -39,35 +38,6 @@ pub struct RedbLog<C: SendConfig> {
     codec: &'static Codec<C>,
     identity: Identity,
     integrity: Integrity,
-}
-
-impl<C: StoredConfig> RedbLog<C> {
-    /// As [`open_with_codec`](Self::open_with_codec), with postcard and the default [`Options`].
-    #[doc(hidden)]
-    pub fn open(path: impl AsRef<Path>, identity: &Identity) -> Result<Self, OpenError> {
-        Self::open_with(path, identity, &Options::default())
-    }
-
-    /// As [`open_with_codec`](Self::open_with_codec), with postcard.
-    #[doc(hidden)]
-    pub fn open_with(
-        path: impl AsRef<Path>,
-        identity: &Identity,
-        options: &Options,
-    ) -> Result<Self, OpenError> {
-        Self::open_with_codec(path, identity, PostcardCodec, options)
-    }
-
-    /// As [`open_on_with_codec`](Self::open_on_with_codec), with postcard.
-    #[doc(hidden)]
-    pub fn open_on(
-        name: impl AsRef<Path>,
-        backend: impl StorageBackend,
-        identity: &Identity,
-        options: &Options,
-    ) -> Result<Self, OpenError> {
-        Self::open_on_with_codec(name, backend, identity, PostcardCodec, options)
-    }
 }
 
 impl<C: SendConfig> RedbLog<C> {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-use openconsensus::{EntryCodec, LogState, PostcardCodec};
+use openconsensus::{EntryCodec, LogState};
 use openconsensus_store_common::{Identity, files};
 use openconsensus_store_state::StoreKind;
 use openconsensus_store_state::{Codec, SendConfig};
@@ -18,7 +18,7 @@ use crate::options::Options;
 use crate::state_machine::{CheckedState, RedbStateMachine};
 
 /// The log and the state machine of a node.
-pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>);
+pub type Stores<C, A, K> = (WalLog<C, K>, RedbStateMachine<C, A>);
 
 /// Opens or creates the stores of a node in one directory: a log, the state in `state.redb`, and `snapshots/`.
 ///
@@ -33,7 +33,7 @@ pub type Stores<C, A, K = PostcardCodec> = (WalLog<C, K>, RedbStateMachine<C, A>
 /// # Ok::<(), openconsensus_redb::BoxError>(())
 /// ```
 #[must_use = "a builder opens nothing until `open` is called"]
-pub struct StoresBuilder<K = PostcardCodec> {
+pub struct StoresBuilder<K> {
     dir: PathBuf,
     identity: Identity,
     wal: WalOptions,
@@ -41,25 +41,14 @@ pub struct StoresBuilder<K = PostcardCodec> {
     codec: PhantomData<fn() -> K>,
 }
 
-impl StoresBuilder {
-    /// As [`with_codec`](Self::with_codec), with [`PostcardCodec`].
-    pub fn new(dir: impl AsRef<Path>, identity: &Identity) -> Self {
+impl<K> StoresBuilder<K> {
+    /// The stores of the node `identity` in `dir`, with the default options.
+    ///
+    /// The codec encodes commands, responses, node ids and memberships: use `MessagePackCodec` for a new application. The stores
+    /// record its name, and open with no other.
+    pub fn with_codec(dir: impl AsRef<Path>, identity: &Identity, _codec: K) -> Self {
         let (dir, identity) = (dir.as_ref().into(), identity.clone());
         Self { dir, identity, wal: WalOptions::default(), options: Options::default(), codec: PhantomData }
-    }
-}
-
-impl<K> StoresBuilder<K> {
-    /// The stores of the node `identity` in `dir`, with the default options. Give a new application
-    /// `MessagePackCodec` as its [`codec`](Self::codec).
-    pub fn with_codec(dir: impl AsRef<Path>, identity: &Identity, codec: K) -> Self {
-        StoresBuilder::new(dir, identity).codec(codec)
-    }
-
-    /// Sets the codec of commands, responses, node ids and memberships. The stores record its name, and open with no other.
-    pub fn codec<L>(self, _codec: L) -> StoresBuilder<L> {
-        let Self { dir, identity, wal, options, .. } = self;
-        StoresBuilder { dir, identity, wal, options, codec: PhantomData }
     }
 
     /// Sets the limits of the write-ahead log.

@@ -16,13 +16,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, PostcardCodec, RaftStateMachine,
-    Sessions, Snapshot, SnapshotMeta, StateDigest,
+    AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
+    Snapshot, SnapshotMeta, StateDigest,
 };
 use openconsensus_store_common::Identity;
 use openconsensus_store_state::protocol::remove_current;
 use openconsensus_store_state::thread::{StateThread, ThreadBackend};
-use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig, StoredConfig};
+use openconsensus_store_state::{BoxError, Codec, Opened, SendConfig};
 use redb::StorageBackend;
 
 use crate::application::{Application, Transaction};
@@ -50,44 +50,6 @@ pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
     identity: Identity,
     codec: &'static str,
     is_stored_once: bool,
-}
-
-impl<C: StoredConfig, A: Application<C>> RedbStateMachine<C, A> {
-    /// As [`open_with_codec`](Self::open_with_codec), with postcard and the default [`Options`].
-    #[doc(hidden)]
-    pub fn open(
-        path: impl AsRef<Path>,
-        snapshots: impl AsRef<Path>,
-        identity: &Identity,
-        application: A,
-    ) -> Result<Self, OpenError> {
-        Self::open_with(path, snapshots, identity, application, &Options::default())
-    }
-
-    /// As [`open_with_codec`](Self::open_with_codec), with postcard.
-    #[doc(hidden)]
-    pub fn open_with(
-        path: impl AsRef<Path>,
-        snapshots: impl AsRef<Path>,
-        identity: &Identity,
-        application: A,
-        options: &Options,
-    ) -> Result<Self, OpenError> {
-        Self::open_with_codec(path, snapshots, identity, application, PostcardCodec, options)
-    }
-
-    /// As [`open_on_with_codec`](Self::open_on_with_codec), with postcard.
-    #[doc(hidden)]
-    pub fn open_on(
-        name: impl AsRef<Path>,
-        backend: impl StorageBackend,
-        snapshots: impl AsRef<Path>,
-        identity: &Identity,
-        application: A,
-        options: &Options,
-    ) -> Result<Self, OpenError> {
-        Self::open_on_with_codec(name, backend, snapshots, identity, application, PostcardCodec, options)
-    }
 }
 
 impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {

@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use openconsensus::{ClusterId, Entries, EntryCodec, HardState, LatestLog, LogState, PostcardCodec};
+use openconsensus::{ClusterId, Entries, EntryCodec, HardState, LatestLog, LogState};
 use openconsensus_store_common::{Identity, files};
 use openconsensus_store_state::survivors::{self, Candidate};
-use openconsensus_store_state::{Codec, SendConfig, StoredConfig};
+use openconsensus_store_state::{Codec, SendConfig};
 use openconsensus_wal::disk::ReadOnly;
 use openconsensus_wal::inspect::{self, Content, Frame, Item, verify_decodable, verify_owned, walk};
 
@@ -41,20 +41,13 @@ pub struct Survivor<C: SendConfig> {
     pub log_lost: Option<OpenError>,
 }
 
-impl<C: StoredConfig> Survivor<C> {
-    /// Verifies the log and state of a node that uses postcard. Blocks, and changes nothing.
+impl<C: SendConfig> Survivor<C> {
+    /// Verifies the log and state of a node that uses the given codec. Blocks, and changes nothing.
     ///
     /// # Errors
     ///
     /// The node is running, its state is corrupt or missing, or a file is unreadable or unsupported. See [`OpenError`].
     #[doc(alias = "inspect")]
-    pub fn look(folder: impl Into<PathBuf>) -> Result<Self, OpenError> {
-        Self::look_with_codec(folder, PostcardCodec)
-    }
-}
-
-impl<C: SendConfig> Survivor<C> {
-    /// As [`look`](Self::look), for a node that uses the given codec.
     pub fn look_with_codec<K: EntryCodec<C>>(
         folder: impl Into<PathBuf>,
         _codec: K,

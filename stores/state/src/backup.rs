@@ -6,12 +6,10 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use futures::stream;
-use openconsensus::{
-    AppliedState, ByteForm, EntryCodec, PostcardCodec, Snapshot, SnapshotMeta, snapshot_stream,
-};
+use openconsensus::{AppliedState, ByteForm, EntryCodec, Snapshot, SnapshotMeta, snapshot_stream};
 
 use crate::codec::Codec;
-use crate::config::{SendConfig, StoredConfig};
+use crate::config::SendConfig;
 use crate::file_snapshots::{is_backup, read_backup, verify_backup};
 use crate::snapshot::{FrameReader, Header, SnapshotFrames};
 
@@ -25,20 +23,13 @@ pub struct Backup<C: SendConfig> {
     codec: &'static Codec<C>,
 }
 
-impl<C: StoredConfig> Backup<C> {
-    /// Opens a backup of a cluster that uses postcard. Blocks while it verifies all checksums.
+impl<C: SendConfig> Backup<C> {
+    /// Opens a backup of a cluster that uses the given codec. Blocks while it verifies all checksums.
     ///
     /// # Errors
     ///
     /// `InvalidData` if the file is corrupt, truncated or not a backup; `Unsupported` if it has another format version
     /// or codec; or the error of reading it.
-    pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
-        Self::open_with_codec(path, PostcardCodec)
-    }
-}
-
-impl<C: SendConfig> Backup<C> {
-    /// As [`open`](Self::open), for a cluster that uses the given codec.
     pub fn open_with_codec<K: EntryCodec<C>>(path: impl AsRef<Path>, _codec: K) -> io::Result<Self> {
         let (path, codec) = (path.as_ref().to_path_buf(), Codec::of::<K>());
         let header = if is_backup(&path)? {

@@ -18,7 +18,7 @@ impl<C> SendConfig for C where
 {
 }
 
-/// A [`SendConfig`] whose types implement serde's traits. Functions that take no codec use postcard, and need this. Implemented
+/// A [`SendConfig`] whose types implement serde's traits. `MessagePackCodec` and `PostcardCodec` need this. Implemented
 /// automatically.
 pub trait StoredConfig:
     TypeConfig<

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::{StreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Snapshot, SnapshotMeta, TypeConfig,
+    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Sessions, Snapshot, SnapshotMeta, TypeConfig,
     snapshot_stream,
 };
 
@@ -118,5 +118,9 @@ impl RaftStateMachine<Bank> for BankStore {
         stored.accounts = accounts.clone();
         stored.snapshot = Some((meta, accounts));
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Bank>>> {
+        Ok(None)
     }
 }

@@ -79,7 +79,7 @@ checks! {
         "`remove` deletes the stores of one group, and is idempotent.",
     ];
     lifecycle::a_removed_node_is_not_invited_again: [
-        "`invited` rejects ids that were used before.",
+        "`invited` rejects ids that were used before, and `was_removed` reports them.",
     ];
     lifecycle::a_crash_undoes_no_open_or_removal: [
         "Once `open` returns, `load` lists the group and its node id after a restart.",

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use openconsensus::{
-    AnyError, AsyncRuntime, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Raft,
-    RequestNetwork, RequestNetworkLimits, RequestTransport, SnapshotStream,
+    AnyError, AsyncRuntime, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
+    Raft, RequestNetwork, RequestNetworkLimits, RequestTransport, SnapshotStream,
 };
 use openconsensus_memstore::kv::Kv;
 
@@ -44,6 +44,10 @@ impl RequestTransport<Kv> for Requests {
         data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
         self.peer(peer)?.receive_snapshot(request, data).await.map_err(unreachable)
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

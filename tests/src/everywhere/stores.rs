@@ -8,8 +8,8 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, Entry, HardState, Index, LogId, LogState, RaftLogReader,
-    RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, Entry, HardState, Index, LogId, LogState,
+    RaftLogReader, RaftLogStorage, RaftStateMachine, Sessions, Snapshot, SnapshotMeta, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Kv, KvMap, Response, apply_command};
 
@@ -91,6 +91,10 @@ impl RaftLogStorage<Kv> for Log {
             stored.purged = upto;
         });
         Ok(())
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 
@@ -197,6 +201,10 @@ impl RaftStateMachine<Kv> for Machine {
         self.disk.0.with(|stored| stored.snapshot = Some((meta, image.into())));
         self.state.with(|state| *state = State { applied, pairs });
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }
 

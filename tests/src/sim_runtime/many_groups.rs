@@ -329,6 +329,10 @@ where
         Ok(listed)
     }
 
+    fn was_removed(&self, group: GroupId, id: u64) -> bool {
+        self.inner.was_removed(group, id)
+    }
+
     fn invited(&self, group: GroupId, id: u64) -> bool {
         self.inner.invited(group, id)
     }

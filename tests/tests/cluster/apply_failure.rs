@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, Config, Host, Index, PostcardCodec, Raft, RaftLogStorage,
-    RaftStateMachine, Snapshot, SnapshotMeta, Stamp, TokioRuntime, Tuning,
+    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, Stamp, TokioRuntime, Tuning,
 };
 use openconsensus_fjall as fjall;
 use openconsensus_memstore::kv::{Command, Kv, Response};
@@ -137,6 +137,10 @@ impl RaftStateMachine<Kv> for Custom {
     async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
         self.inner.install_snapshot(snapshot).await
     }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
+    }
 }
 
 fn config() -> Config {
@@ -189,7 +193,7 @@ async fn check_store<L: RaftLogStorage<Kv>, M: RaftStateMachine<Kv>>(
 }
 
 fn open_redb(dir: &Path, identity: &Identity, program: Program) -> redb::Stores<Kv, Program, PostcardCodec> {
-    StoresBuilder::new(dir, identity).open(program).unwrap()
+    StoresBuilder::with_codec(dir, identity, PostcardCodec).open(program).unwrap()
 }
 
 #[tokio::test]

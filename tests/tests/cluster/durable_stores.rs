@@ -47,7 +47,7 @@ impl Store for Redb {
     type Machine = RedbStateMachine<Kv, KvApplication>;
 
     fn open(dir: &Path, identity: &Identity) -> (Self::Log, Self::Machine) {
-        StoresBuilder::new(dir, identity).codec(MessagePackCodec).open_in_redb(KvApplication).unwrap()
+        StoresBuilder::with_codec(dir, identity, MessagePackCodec).open_in_redb(KvApplication).unwrap()
     }
 
     fn reader(machine: &Self::Machine) -> Reader {

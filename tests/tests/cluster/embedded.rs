@@ -1,5 +1,6 @@
 //! An application that embeds the library, with its own threads and transport.
 
+mod omissions;
 mod panics;
 mod short_wrapper;
 mod threads;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openconsensus::{
-    AnyError, Body, ChangeMembershipError, ClusterId, InstallSnapshot, InstallSnapshotResponse, JoinError,
-    LogId, Message, NetworkError, Raft, RaftMetrics, RaftNetwork, Recipient, RequestNetwork,
+    AnyError, Body, ChangeMembershipError, ClusterId, CommandGuard, InstallSnapshot, InstallSnapshotResponse,
+    JoinError, LogId, Message, NetworkError, Raft, RaftMetrics, RaftNetwork, Recipient, RequestNetwork,
     RequestNetworkLimits, RequestTransport, SnapshotStream, StoreId, TokioRuntime,
 };
 use openconsensus_memstore::kv::Kv;
@@ -57,6 +57,10 @@ impl RequestTransport<Kv> for Transport {
         _data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
         Err(Self::unreachable(node))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

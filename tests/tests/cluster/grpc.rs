@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openconsensus::{ChangeMembershipError, Config, InitializeError, JoinError, Raft, WriteError};
+use openconsensus::{
+    ChangeMembershipError, Config, InitializeError, JoinError, PostcardCodec, Raft, WriteError,
+};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 use openconsensus_redb::kv::{KvApplication, KvReader};
@@ -30,7 +32,7 @@ struct Nodes {
 struct Node {
     raft: Raft<Kv>,
     reader: KvReader,
-    network: GrpcNetwork<Kv>,
+    network: GrpcNetwork<Kv, PostcardCodec>,
     runtime: CrashRuntime,
     serving: Serving,
 }
@@ -57,7 +59,7 @@ impl Nodes {
 
     async fn start_on(&self, id: u64, cluster: &str, server: GrpcServer) {
         let identity = Identity::new(cluster, id);
-        let (log, machine) = StoresBuilder::new(self.data_dir(id), &identity)
+        let (log, machine) = StoresBuilder::with_codec(self.data_dir(id), &identity, PostcardCodec)
             .open(KvApplication)
             .expect("failed to open the stores");
         let reader = KvReader::new(&machine);
@@ -290,7 +292,7 @@ async fn foreign_node_is_rejected_with_both_cluster_names() {
 async fn wrong_data_dir_is_rejected_with_both_node_ids() {
     let nodes = Nodes::start(1).await;
     nodes.stop(1).await;
-    let error = StoresBuilder::new(nodes.data_dir(1), &Identity::new(CLUSTER, 2))
+    let error = StoresBuilder::with_codec(nodes.data_dir(1), &Identity::new(CLUSTER, 2), PostcardCodec)
         .open::<Kv, _>(KvApplication)
         .map(|_| ())
         .unwrap_err();

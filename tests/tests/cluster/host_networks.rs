@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    AnyError, Config, DeploymentId, Host, HostOptions, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, RaftNetwork, RequestNetwork, RequestNetworkLimits, RequestTransport, SnapshotStream,
-    StoreId, TokioRuntime,
+    AnyError, CommandGuard, Config, DeploymentId, Host, HostOptions, InstallSnapshot,
+    InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, RequestNetwork,
+    RequestNetworkLimits, RequestTransport, SnapshotStream, StoreId, TokioRuntime,
 };
 use openconsensus_memstore::MemGroups;
 use openconsensus_memstore::kv::Kv;
@@ -50,7 +50,7 @@ async fn grpc_carries_identities_and_digests() {
     let (mut hosts, mut addresses, mut serving) = (Hosts::new(), BTreeMap::new(), Vec::new());
     for id in 1..=3 {
         let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
-        let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("hosts"), id).unwrap();
+        let network = GrpcNetwork::<Kv, PostcardCodec>::new(GrpcConfig::new("hosts"), id).unwrap();
         addresses.insert(id, server.local_addr().to_string());
         hosts.insert(id, start(id, network.clone()).await);
         serving.push(server.serve(network.service(hosts[&id].clone()), None));
@@ -83,6 +83,10 @@ impl RequestTransport<Kv> for Json {
         host.receive_snapshot(request, data)
             .await
             .map_err(|fatal| NetworkError::Aborted(AnyError::new(&fatal)))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

@@ -10,8 +10,8 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openconsensus::{
     AppliedState, ApplyBatch, Between, Body, BoxFuture, Config, Fatal, GroupId, Groups, Host,
-    MembershipChange, Message, OpenError, Raft, RaftStateMachine, Snapshot, SnapshotMeta, TokioRuntime,
-    Tuning, WriteError,
+    MembershipChange, Message, OpenError, Raft, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+    TokioRuntime, Tuning, WriteError,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{MemGroups, MemLog, MemStateMachine};
@@ -313,6 +313,10 @@ impl RaftStateMachine<Kv> for Blocking {
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
         self.inner.install_snapshot(snapshot).await
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }
 

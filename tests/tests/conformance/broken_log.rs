@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
 use openconsensus::{
-    Entries, Entry, HardState, Index, LogId, LogState, MembershipAt, Payload, PostcardCodec, RaftLogReader,
-    RaftLogStorage,
+    CommandGuard, Entries, Entry, HardState, Index, LogId, LogState, MembershipAt, Payload, PostcardCodec,
+    RaftLogReader, RaftLogStorage,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemLogReader};
@@ -300,6 +300,10 @@ impl RaftLogStorage<Kv> for BrokenLog {
         self.inner.purge(upto).await?;
         self.end();
         Ok(())
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use openconsensus::{
-    AnyError, Body, BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, Message, NetworkError,
-    RaftNetwork, Receiver, SnapshotStream, TokioRuntime, snapshot_stream,
+    AnyError, Body, BoxFuture, CommandGuard, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, Message,
+    NetworkError, RaftNetwork, Receiver, SnapshotStream, TokioRuntime, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{
@@ -228,6 +228,10 @@ impl RaftNetwork<Kv> for Sending {
                 result => result.map(|response| carry("snapshot_response", response).unwrap()),
             }
         }
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

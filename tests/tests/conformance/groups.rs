@@ -61,6 +61,7 @@ enum Bug {
     RemovesByPrefix,
     SecondRemovalFails,
     InvitesAll,
+    ReportsNoRemoval,
     RestartForgetsRemovals,
     RemembersOneRemoval,
     OpenOmitsFsync,
@@ -182,6 +183,10 @@ impl Groups<Kv> for Broken {
         Ok(removing.into_iter().filter(|_| self.0 != Bug::ListsNoUnfinishedRemovals).collect())
     }
 
+    fn was_removed(&self, group: GroupId, id: u64) -> bool {
+        self.0 != Bug::ReportsNoRemoval && self.1.lock().unwrap().files.removed.contains(&(group, id))
+    }
+
     fn invited(&self, group: GroupId, id: u64) -> bool {
         self.0 == Bug::InvitesAll || !self.1.lock().unwrap().files.removed.contains(&(group, id))
     }
@@ -204,6 +209,7 @@ fn groups_suite_catches_every_planted_bug() {
         (Bug::RemovesByPrefix, REMOVAL),
         (Bug::SecondRemovalFails, REMOVAL),
         (Bug::InvitesAll, INVITED),
+        (Bug::ReportsNoRemoval, INVITED),
         (Bug::RestartForgetsRemovals, INVITED),
         (Bug::RemembersOneRemoval, INVITED),
         (Bug::OpenOmitsFsync, DURABLE),

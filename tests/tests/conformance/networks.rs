@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, Receiver, TokioRuntime};
+use openconsensus::{AsyncRuntime, PostcardCodec, Receiver, TokioRuntime};
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
 use openconsensus_tests::conformance::{
@@ -21,7 +21,7 @@ kv_samples!(Grpc);
 
 impl NetworkFactory<Kv> for Grpc {
     type Runtime = TokioRuntime;
-    type Network = GrpcNetwork<Kv>;
+    type Network = GrpcNetwork<Kv, PostcardCodec>;
     type Endpoint = Serving;
 
     fn runtime(&self) -> TokioRuntime {
@@ -33,7 +33,7 @@ impl NetworkFactory<Kv> for Grpc {
         id: u64,
         place: Option<&String>,
         receiver: Arc<dyn Receiver<Kv>>,
-    ) -> Started<Kv, GrpcNetwork<Kv>, Serving> {
+    ) -> Started<Kv, GrpcNetwork<Kv, PostcardCodec>, Serving> {
         let server = GrpcServer::bind(place.cloned().unwrap_or_else(unused_address)).await;
         let server = server.expect("a free local port");
         let node = server.local_addr().to_string();

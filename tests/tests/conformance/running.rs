@@ -6,7 +6,9 @@ use std::time::Duration;
 use std::{env, io, thread};
 
 use futures::executor::block_on;
-use openconsensus::{Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage};
+use openconsensus::{
+    CommandGuard, Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage,
+};
 use openconsensus_memstore::MemLog;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{
@@ -89,6 +91,10 @@ impl RaftLogStorage<Kv> for Log {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.0.purge(upto).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

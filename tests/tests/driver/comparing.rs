@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::{join, join_all};
 use openconsensus::{
     AppliedState, ApplyBatch, AsyncRuntime, BoxFuture, CompareError, Comparison, Entry, NoDigest, Payload,
-    RaftStateMachine, Snapshot, SnapshotMeta, StateDigest,
+    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, StateDigest,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_memstore::{KvReader, MemGroups, MemLog, MemStateMachine};
@@ -121,6 +121,10 @@ impl RaftStateMachine<Kv> for SkewedMachine {
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
         self.machine.install_snapshot(snapshot).await
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }
 

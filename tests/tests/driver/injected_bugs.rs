@@ -5,8 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, HardState, Index, LogId, LogState, RaftLogStorage,
-    RaftStateMachine, Snapshot, SnapshotMeta,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, HardState, Index, LogId, LogState,
+    RaftLogStorage, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{KvReader, MemLog, MemLogReader, MemStateMachine};
@@ -113,6 +113,10 @@ impl RaftLogStorage<Kv> for BuggyLog {
         self.flush().await?;
         self.log.purge(upto).await
     }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
+    }
 }
 
 struct BuggyMachine {
@@ -149,6 +153,10 @@ impl RaftStateMachine<Kv> for BuggyMachine {
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
         self.machine.install_snapshot(snapshot).await
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::marker::PhantomData;
 
 use futures::executor::block_on;
+use openconsensus::PostcardCodec;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{Options, RedbLog, RedbStateMachine};
@@ -46,7 +47,12 @@ impl OpenLog<Kv> for Parts<PhantomData<RedbLog<Kv>>> {
     type Log = RedbLog<Kv>;
 
     async fn open(&self, disk: &Disk) -> io::Result<Self::Log> {
-        Ok(RedbLog::open(disk.path().join("log.redb"), &identity())?)
+        Ok(RedbLog::open_with_codec(
+            disk.path().join("log.redb"),
+            &identity(),
+            PostcardCodec,
+            &Options::default(),
+        )?)
     }
 }
 

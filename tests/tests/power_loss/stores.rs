@@ -69,7 +69,7 @@ fn redb() -> openconsensus_redb::Options {
     openconsensus_redb::Options { state_sync_idle_ms: 1 << 40, ..Default::default() }
 }
 
-fn groups(dir: &Path) -> io::Result<RedbGroups<Kv>> {
+fn groups(dir: &Path) -> io::Result<RedbGroups<Kv, PostcardCodec>> {
     let options = GroupsOptions::default().wal(wal()).state(redb()).snapshot_threads(1);
     Ok(RedbGroups::open_with(dir, &identity(), KvApplication, PostcardCodec, &options)?)
 }
@@ -85,7 +85,7 @@ impl Store for RedbWithWal {
     type Machine = RedbStateMachine<Kv, KvApplication>;
 
     fn open(dir: &Path) -> io::Result<(Wal, Self::Machine)> {
-        Ok(openconsensus_redb::StoresBuilder::new(dir, &identity())
+        Ok(openconsensus_redb::StoresBuilder::with_codec(dir, &identity(), PostcardCodec)
             .wal(wal())
             .options(redb())
             .open(KvApplication)?)
@@ -103,7 +103,7 @@ impl Store for RedbWithOwnLog {
     type Machine = RedbStateMachine<Kv, KvApplication>;
 
     fn open(dir: &Path) -> io::Result<(Self::Log, Self::Machine)> {
-        Ok(openconsensus_redb::StoresBuilder::new(dir, &identity())
+        Ok(openconsensus_redb::StoresBuilder::with_codec(dir, &identity(), PostcardCodec)
             .options(redb())
             .open_in_redb(KvApplication)?)
     }

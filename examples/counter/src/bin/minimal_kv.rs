@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 use openconsensus::{
-    ApplyBatch, Config, InitializeError, JoinError, Raft, Session, TokioRuntime, TypeConfig,
+    ApplyBatch, Config, InitializeError, JoinError, PostcardCodec, Raft, Session, TokioRuntime, TypeConfig,
 };
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
@@ -95,10 +95,12 @@ async fn main() -> anyhow::Result<()> {
     let address = nodes.get(&id).context("this node is not in the list")?;
 
     let server = GrpcServer::bind(address).await?;
-    let network = GrpcNetwork::<Store>::new(GrpcConfig::new("minimal"), id)?;
+    let network = GrpcNetwork::<Store, PostcardCodec>::new(GrpcConfig::new("minimal"), id)?;
     // The log preallocates two segments, of 64 MiB each by default.
     let wal = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
-    let (log, state) = StoresBuilder::new(folder, &Identity::new("minimal", id)).wal(wal).open(Store)?;
+    let (log, state) = StoresBuilder::with_codec(folder, &Identity::new("minimal", id), PostcardCodec)
+        .wal(wal)
+        .open(Store)?;
     let reader = state.reader();
     let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, state).await?;
     let serving = server.serve(network.service(raft.clone()), None);

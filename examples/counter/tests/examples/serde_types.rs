@@ -93,7 +93,7 @@ impl Cluster {
             let (dir, identity) = (dir.join(id.to_string()), Identity::new("test", id));
             let wal = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
             let (log, state) =
-                StoresBuilder::new(dir, &identity).codec(codec).wal(wal).open(Journal).unwrap();
+                StoresBuilder::with_codec(dir, &identity, codec).wal(wal).open(Journal).unwrap();
             let reader = state.reader();
             // Long enough that a busy machine causes no election.
             let config = Config { election_timeout_ms: 5000, ..Config::default() };

@@ -126,8 +126,14 @@ impl Store for KvStore {
     ) -> Result<Opened<Self>, OpenError> {
         let ignore: OnChanges = Box::new(|_, _| {});
         let (state, snapshots) = (dir.join("state.redb"), dir.join("snapshots"));
-        let state_machine =
-            RedbStateMachine::open(state, snapshots, identity, FullResponses(WatchedKv(ignore)))?;
+        let state_machine = RedbStateMachine::open_with_codec(
+            state,
+            snapshots,
+            identity,
+            FullResponses(WatchedKv(ignore)),
+            PostcardCodec,
+            &Options::default(),
+        )?;
         let log = WalLog::open(LogStore::Wal.path(dir), identity, &settings.wal(WalOptions::default()))?;
         let reader = KvReader::new(&state_machine);
         Ok((Log::Wal(log), state_machine, (reader, Arc::default())))
@@ -177,14 +183,15 @@ fn open<A: Application<Kv>>(
             if found.is_some() && requested.is_none() {
                 tracing::info!("the log is in log.redb, and stays there: new nodes use a write-ahead log");
             }
-            let (log, state_machine) = openconsensus_redb::StoresBuilder::new(data_dir, identity)
-                .options(options.clone())
-                .open_in_redb(application)
-                .map_err(rejected)?;
+            let (log, state_machine) =
+                openconsensus_redb::StoresBuilder::with_codec(data_dir, identity, PostcardCodec)
+                    .options(options.clone())
+                    .open_in_redb(application)
+                    .map_err(rejected)?;
             Ok((Log::Redb(log), state_machine))
         }
         LogStore::Wal => {
-            let opened = openconsensus_redb::StoresBuilder::new(data_dir, identity)
+            let opened = openconsensus_redb::StoresBuilder::with_codec(data_dir, identity, PostcardCodec)
                 .wal(wal.clone())
                 .options(options.clone())
                 .open(application);

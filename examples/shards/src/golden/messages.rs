@@ -1,6 +1,6 @@
 //! A sample of every command and protocol message. Fields have distinct values, so that swapping two changes the bytes.
 
-use openconsensus::{Config, Groups, LogTime, Raft, RaftLogStorage, TokioRuntime};
+use openconsensus::{Config, Groups, LogTime, PostcardCodec, Raft, RaftLogStorage, TokioRuntime};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork};
 
 use super::Golden;
@@ -238,7 +238,7 @@ async fn host_log_command_guard_accepts_every_command() {
     let dir = tempfile::tempdir().unwrap();
     let (log, machine) = crate::data_dir::open(dir.path(), 1, 1).unwrap().open(7, 2001).await.unwrap();
     assert!(log.command_guard().is_some());
-    let network = GrpcNetwork::<Shard>::new(GrpcConfig::new("shards"), 1).unwrap();
+    let network = GrpcNetwork::<Shard, PostcardCodec>::new(GrpcConfig::new("shards"), 1).unwrap();
     let raft = Raft::start(2001, Config::default(), TokioRuntime, network, log, machine).await.unwrap();
     raft.initialize([(2001, String::new())].into()).await.unwrap();
     for command in commands().into_iter().chain(directory_commands().map(Command::Directory)) {

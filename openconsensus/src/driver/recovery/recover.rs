@@ -126,11 +126,6 @@ impl<C: TypeConfig, D: RaftLogReader<C>> CachingReader<C, D> {
         Ok(Self { log, entries })
     }
 
-    /// Whether the start of the log has a session write.
-    pub(crate) fn has_session_write(&self) -> bool {
-        self.entries.iter().any(|entry| matches!(entry.payload, Payload::InSession(_)))
-    }
-
     /// Whether all of `range` is cached.
     fn is_cached(&self, range: &Range<Index>) -> bool {
         let known = self.entries.range();

@@ -28,7 +28,7 @@ use crate::message::{DigestStatus, InstallSnapshot};
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::schema_rules as rules;
 use crate::session::Sessions;
-use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot, hidden};
+use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot};
 use crate::sync::{TaskGuard, lock};
 use crate::types::{Index, LogId, TypeConfig};
 
@@ -128,8 +128,9 @@ pub(crate) struct Applier<C: TypeConfig, R, D, S> {
     pub(crate) applied: AppliedState<C>,
     /// `None` if the state machine stores no sessions.
     pub(crate) sessions: Option<Sessions<C>>,
-    /// Whether the next batch must show if a wrapper hides the sessions.
-    pub(crate) probes_sessions: bool,
+    /// Whether `apply` must take the session rows of the next batch, even if it has none. Checking the first batch stops a new node
+    /// before it loses a row.
+    pub(crate) is_row_check_due: bool,
     pub(crate) runtime: R,
     pub(crate) shared: Arc<Shared<C>>,
 }
@@ -270,10 +271,10 @@ where
         if self.state_machine.is_witness() {
             return Ok(ApplyBatch::without_commands(&self.applied, entries));
         }
-        ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
+        ApplyBatch::for_full_replica(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
             Box::new(Fatal::StateMachine(AnyError::error(format!(
                 "the command of entry {entry} belongs to a session, and the state machine of this node keeps none; \
-                 implement `sessions`, or forward it in a wrapper"
+                 return their table from `sessions`, also in a wrapper"
             ))))
         })
     }
@@ -305,7 +306,8 @@ where
         // Safe to do before the call, because an error stops the node.
         batch.advance(&mut self.applied);
         let kept = (batch.has_sessions() || !responders.is_empty()).then(|| batch.clone());
-        let probe = std::mem::take(&mut self.probes_sessions).then(|| batch.probe_session_rows());
+        let must_take_rows = std::mem::take(&mut self.is_row_check_due) || batch.has_sessions();
+        let are_rows_taken = must_take_rows.then(|| batch.probe_session_rows());
         let (position, state_machine) = (batch.track(), &mut self.state_machine);
         let loan = self.shared.applying.borrow(responders);
         let responses = AssertUnwindSafe(async move { state_machine.apply(batch).await })
@@ -319,8 +321,8 @@ where
                 Fatal::StateMachine(AnyError::new(&error).add_context(|| position.to_string()))
             })?;
         drop(loan);
-        if probe.is_some_and(|are_rows_taken| are_rows_taken.load(Ordering::Relaxed)) {
-            hidden::warn_of_sessions(&self.shared.id, "`apply` stores session rows");
+        if are_rows_taken.is_some_and(|are_taken| !are_taken.load(Ordering::Relaxed)) {
+            return Err(unstored_session_rows(range));
         }
         if responses.len() != commands {
             return Err(Fatal::StateMachine(AnyError::error(format!(
@@ -419,6 +421,16 @@ where
         // A closed inbox means that the node is stopping.
         let _ = self.shared.inbox.push(event);
     }
+}
+
+#[cold]
+fn unstored_session_rows(entries: Range<Index>) -> Box<Fatal> {
+    Box::new(Fatal::StateMachine(AnyError::error(format!(
+        "`sessions` returns a table, but `apply` has not called `session_rows` for entries {} to {}, so a retried write could be \
+         applied twice; store those rows in every `apply`, or return `None` from `sessions`",
+        entries.start,
+        entries.end - 1
+    ))))
 }
 
 /// Whether an `install_snapshot` error of this kind guarantees that the state is unchanged.

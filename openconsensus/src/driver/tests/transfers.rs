@@ -8,6 +8,7 @@ use futures::channel::oneshot;
 use futures::{StreamExt, select_biased, stream};
 
 use super::*;
+use crate::codec::CommandGuard;
 use crate::driver::Shared;
 use crate::driver::fakes::resources;
 use crate::driver::snapshot::source::Source;
@@ -102,6 +103,10 @@ impl RaftNetwork<U64> for Network {
                 _ = broken.fuse() => aborted(),
             }
         }
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<U64>> {
+        None
     }
 }
 

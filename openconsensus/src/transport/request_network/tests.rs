@@ -10,6 +10,7 @@ use super::call::Call;
 use super::delivery::backoff;
 use super::late::{LATE_CALLS_MAX, LateCalls};
 use super::*;
+use crate::codec::CommandGuard;
 use crate::driver::fakes::{FakeRuntime, entries};
 use crate::message::Body;
 use crate::network::panics::{Contained, contain};
@@ -48,6 +49,10 @@ impl RequestTransport<U64> for Requests {
         _data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
         Ok(InstallSnapshotResponse { term: request.term, installed: None, received: None })
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<U64>> {
+        None
     }
 }
 
@@ -338,6 +343,10 @@ fn panics_outside_calls_end_no_task() {
         }
         fn message_bytes_max(&self) -> Option<u64> {
             if lock(&self.0).is_empty() { self.fail("message_bytes_max") } else { None }
+        }
+
+        fn command_guard(&self) -> Option<CommandGuard<U64>> {
+            None
         }
     }
     let (runtime, calls) = (FakeRuntime::new(), Arc::<Mutex<Vec<_>>>::default());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
-use openconsensus::RaftStateMachine;
+use openconsensus::{PostcardCodec, RaftStateMachine};
 use openconsensus_fjall::Backup;
 use openconsensus_store_state::record::decode;
 
@@ -38,8 +38,10 @@ fn format_1_opens_with_all_data() {
     drop(machine);
     assert_eq!(contents_of(&open(dir.path()).unwrap()), expected(40));
 
-    block_on(restored.install_snapshot(Backup::open(dir.path().join(SNAPSHOT)).unwrap().snapshot().unwrap()))
-        .unwrap();
+    block_on(restored.install_snapshot(
+        Backup::open_with_codec(dir.path().join(SNAPSHOT), PostcardCodec).unwrap().snapshot().unwrap(),
+    ))
+    .unwrap();
     assert_eq!(contents_of(&restored), expected(20));
 }
 

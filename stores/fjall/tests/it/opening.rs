@@ -109,8 +109,11 @@ fn older_release_accepts_state_or_snapshot_without_newer_data() {
     let follower = directory();
     let (_log, mut follower) = open::<1>(follower.path()).unwrap();
     let mut install = |dir: &TempDir| {
-        let backup =
-            openconsensus_fjall::Backup::open(dir.path().join("snapshots/00000001-at-1.snapshot")).unwrap();
+        let backup = openconsensus_fjall::Backup::open_with_codec(
+            dir.path().join("snapshots/00000001-at-1.snapshot"),
+            PostcardCodec,
+        )
+        .unwrap();
         let installed = block_on(follower.install_snapshot(backup.snapshot().unwrap()));
         assert_eq!(follower.reader().view().unwrap().last_applied().index, u64::from(installed.is_ok()));
         installed

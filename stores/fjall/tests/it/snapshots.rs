@@ -2,7 +2,7 @@
 
 use std::io;
 
-use openconsensus::{ApplyBatch, RaftStateMachine};
+use openconsensus::{ApplyBatch, PostcardCodec, RaftStateMachine};
 use openconsensus_fjall::BoxError;
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_redb::RedbStateMachine;
@@ -73,11 +73,13 @@ fn rows_and_sessions_move_to_redb_and_back_by_snapshot() {
     let [first, second, third] = [directory(), directory(), directory()];
     let mut origin = open(first.path()).unwrap();
     let sessions = crate::kill::advance(&mut origin, 50);
-    let mut redb = RedbStateMachine::open(
+    let mut redb = RedbStateMachine::open_with_codec(
         second.path().join("state"),
         second.path().join("snapshots"),
         &identity(),
         OnRedb,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
     )
     .unwrap();
     transfer(&mut origin, &mut redb).unwrap();
@@ -90,11 +92,13 @@ fn rows_and_sessions_move_to_redb_and_back_by_snapshot() {
 #[test]
 fn a_snapshot_with_typed_redb_tables_is_unsupported() {
     let [from, to] = [directory(), directory()];
-    let mut redb = RedbStateMachine::open(
+    let mut redb = RedbStateMachine::open_with_codec(
         from.path().join("state"),
         from.path().join("snapshots"),
         &identity(),
         KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
     )
     .unwrap();
     apply(&mut redb, puts(0..3)).unwrap();

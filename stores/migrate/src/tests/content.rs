@@ -17,11 +17,13 @@ fn open_wal(path: PathBuf, node: u64) -> WalLog<Kv, PostcardCodec> {
 }
 
 fn open_state(dir: &Path) -> RedbStateMachine<Kv, KvApplication> {
-    RedbStateMachine::open(
+    RedbStateMachine::open_with_codec(
         dir.join("state.redb"),
         dir.join("snapshots"),
         &Identity::new("kv", 1),
         KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
     )
     .unwrap()
 }
@@ -74,7 +76,13 @@ fn both_log_stores_yield_the_same_log() {
     migrate_log::<Kv>(redb.path().join("log.redb"), redb.path().join("new.redb"), CLUSTER, 1).unwrap();
     let applied = block_on(open_state(wal.path()).applied_state()).unwrap().last_applied;
     let wal = open_wal(wal.path().join("log"), 1);
-    let redb = RedbLog::<Kv>::open(redb.path().join("new.redb"), &Identity::new("kv", 1)).unwrap();
+    let redb = RedbLog::<Kv>::open_with_codec(
+        redb.path().join("new.redb"),
+        &Identity::new("kv", 1),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap();
     assert_eq!(wal.opened_state(), redb.opened_state());
     let LogState { purged, last, .. } = wal.opened_state();
     assert!(applied.index < last.index, "the golden node has no unapplied entries");

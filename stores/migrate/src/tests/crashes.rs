@@ -1,5 +1,6 @@
 //! A migration and its undo can stop after any step.
 
+use openconsensus::PostcardCodec;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, StoresBuilder};
 
@@ -24,7 +25,7 @@ fn crash_after(swap: &Swap, steps: usize, dir: &Path, identity: &Identity) -> bo
     if is_interrupted(dir) {
         let options = openconsensus_redb::Options::default();
         assert!(
-            StoresBuilder::new(dir, identity)
+            StoresBuilder::with_codec(dir, identity, PostcardCodec)
                 .wal(wal_options())
                 .options(options.clone())
                 .open::<Kv, _>(KvApplication)
@@ -32,7 +33,7 @@ fn crash_after(swap: &Swap, steps: usize, dir: &Path, identity: &Identity) -> bo
             "{steps}"
         );
         assert!(
-            StoresBuilder::new(dir, identity)
+            StoresBuilder::with_codec(dir, identity, PostcardCodec)
                 .options(options.clone())
                 .open_in_redb::<Kv, _>(KvApplication)
                 .is_err(),

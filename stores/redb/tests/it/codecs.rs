@@ -7,8 +7,8 @@ use std::path::Path;
 use futures::executor::block_on;
 use openconsensus::{
     AppliedState, ApplyBatch, Entries, Entry, HardState, LogId, Membership, MessagePackCodec, Payload,
-    RaftLogReader, RaftLogStorage, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions,
-    StoreId, TypeConfig,
+    PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, SessionCommand, SessionId, SessionWrite,
+    Sessions, StoreId, TypeConfig,
 };
 use openconsensus_redb::{
     Application, Backup, BoxError, OpenError, Options, RedbLog, RedbStateMachine, StateTable, StoresBuilder,
@@ -107,7 +107,7 @@ fn sessions() -> Sessions<Echo> {
 }
 
 fn open_redb(dir: &Path) -> Result<(RedbLog<Echo>, RedbStateMachine<Echo, Echo>), OpenError> {
-    StoresBuilder::new(dir, &identity()).codec(MessagePackCodec).open_in_redb(Echo)
+    StoresBuilder::with_codec(dir, &identity(), MessagePackCodec).open_in_redb(Echo)
 }
 
 #[test]
@@ -119,8 +119,7 @@ fn untagged_types_survive_with_the_redb_log() {
 fn untagged_types_survive_with_the_write_ahead_log() {
     let (wal, options) = (small_wal(), Options::default());
     assert_everything_survives(|dir| {
-        StoresBuilder::new(dir, &identity())
-            .codec(MessagePackCodec)
+        StoresBuilder::with_codec(dir, &identity(), MessagePackCodec)
             .wal(wal.clone())
             .options(options.clone())
             .open(Echo)
@@ -132,7 +131,7 @@ fn untagged_types_survive_with_the_write_ahead_log() {
 fn codec_mismatch_error_names_both_codecs() {
     let root = tempfile::tempdir().unwrap();
     let [msgpack, postcard] = ["a", "b"].map(|name| root.path().join(name));
-    let open_postcard = |dir| StoresBuilder::new(dir, &identity()).open_in_redb(Echo);
+    let open_postcard = |dir| StoresBuilder::with_codec(dir, &identity(), PostcardCodec).open_in_redb(Echo);
     let (mut sender, mut receiver) = (open_redb(&msgpack).unwrap().1, open_postcard(&postcard).unwrap().1);
     block_on(sender.build_snapshot()).unwrap();
     let installed =
@@ -143,9 +142,17 @@ fn codec_mismatch_error_names_both_codecs() {
         installed.unwrap_err(),
         open_postcard(&msgpack).unwrap_err().into(),
         open_redb(&postcard).unwrap_err().into(),
-        RedbLog::<Echo>::open(msgpack.join("log.redb"), &identity()).unwrap_err().into(),
-        Survivor::<Echo>::look(&msgpack).unwrap_err().into(),
-        Backup::<Echo>::open(msgpack.join("snapshots/00000001-at-0.snapshot")).unwrap_err(),
+        RedbLog::<Echo>::open_with_codec(
+            msgpack.join("log.redb"),
+            &identity(),
+            PostcardCodec,
+            &Options::default(),
+        )
+        .unwrap_err()
+        .into(),
+        Survivor::<Echo>::look_with_codec(&msgpack, PostcardCodec).unwrap_err().into(),
+        Backup::<Echo>::open_with_codec(msgpack.join("snapshots/00000001-at-0.snapshot"), PostcardCodec)
+            .unwrap_err(),
     ] {
         let text = error.to_string();
         assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{text}");

@@ -61,7 +61,13 @@ impl LogStorageFactory<Kv> for Stores {
     }
 
     async fn open(&self, disk: &Disk) -> io::Result<RedbLog<Kv>> {
-        let opened = RedbLog::open_on("disk", disk.clone(), &identity(), &Options::default());
+        let opened = RedbLog::open_on_with_codec(
+            "disk",
+            disk.clone(),
+            &identity(),
+            PostcardCodec,
+            &Options::default(),
+        );
         opened.map_err(io::Error::other)
     }
 
@@ -116,7 +122,15 @@ trait Machine: RaftStateMachine<Kv> + Sized {
 
 impl Machine for KvState {
     async fn open(disk: &Disk, dir: &Path, options: Options) -> io::Result<Self> {
-        Ok(Self::open_on("disk", disk.clone(), dir, &identity(), KvApplication, &options)?)
+        Ok(Self::open_on_with_codec(
+            "disk",
+            disk.clone(),
+            dir,
+            &identity(),
+            KvApplication,
+            PostcardCodec,
+            &options,
+        )?)
     }
 
     fn snapshots(dir: &Path) -> PathBuf {

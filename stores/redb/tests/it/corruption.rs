@@ -6,7 +6,7 @@ use std::path::Path;
 
 use futures::FutureExt;
 use futures::executor::block_on;
-use openconsensus::{ApplyBatch, RaftLogReader, RaftLogStorage, RaftStateMachine};
+use openconsensus::{ApplyBatch, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{
@@ -26,11 +26,12 @@ pub(crate) fn uncached() -> Options {
 }
 
 fn open<A: Application<Kv>>(dir: &Path, application: A) -> Result<RedbStateMachine<Kv, A>, OpenError> {
-    RedbStateMachine::open_with(
+    RedbStateMachine::open_with_codec(
         dir.join("state.redb"),
         dir.join("snapshots"),
         &identity(),
         application,
+        PostcardCodec,
         &uncached(),
     )
 }
@@ -201,7 +202,7 @@ fn open_detects_a_bit_flip_after_stop_or_kill() {
 fn log_rejects_appends_after_a_corrupt_read() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log.redb");
-    let mut log = RedbLog::open_with(&path, &identity(), &uncached()).unwrap();
+    let mut log = RedbLog::open_with_codec(&path, &identity(), PostcardCodec, &uncached()).unwrap();
     append(&mut log, entries(1, 1..500));
     flip(&path, b"value 7 of");
     assert_corrupt(&block_on(log.reader().read(1..500, u64::MAX)).unwrap_err());

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use futures::StreamExt;
 use futures::executor::block_on;
-use openconsensus::{RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream};
+use openconsensus::{PostcardCodec, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Options, RedbStateMachine};
@@ -17,7 +17,8 @@ use crate::helpers::{KvState, apply, batch_after, identity, numbered, open_state
 fn open_with_free(dir: &Path, free_bytes_min: u64) -> KvState {
     let options = Options { free_bytes_min, ..Options::default() };
     let (path, snapshots) = (dir.join("state.redb"), dir.join("snapshots"));
-    RedbStateMachine::open_with(path, snapshots, &identity(), KvApplication, &options).unwrap()
+    RedbStateMachine::open_with_codec(path, snapshots, &identity(), KvApplication, PostcardCodec, &options)
+        .unwrap()
 }
 
 /// More than any disk has.
@@ -79,8 +80,15 @@ fn fsync_is_deferred_while_the_disk_is_full() {
     for (free_bytes_min, survives) in [(TOO_MUCH, true), (0, false)] {
         let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
         let options = Options { free_bytes_min, state_sync_entries_max: 10, ..Options::default() };
-        let state =
-            RedbStateMachine::open_on("disk", disk.clone(), dir.path(), &identity(), KvApplication, &options);
+        let state = RedbStateMachine::open_on_with_codec(
+            "disk",
+            disk.clone(),
+            dir.path(),
+            &identity(),
+            KvApplication,
+            PostcardCodec,
+            &options,
+        );
         let mut state: KvState = state.unwrap();
         disk.fail_after(0);
         let before = block_on(state.applied_state()).unwrap();

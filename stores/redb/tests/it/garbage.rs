@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fastrand::Rng;
+use openconsensus::PostcardCodec;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{OpenError, RedbLog, RedbStateMachine};
@@ -10,11 +11,18 @@ use openconsensus_redb::{OpenError, RedbLog, RedbStateMachine};
 use crate::helpers::{append, apply, entries, identity, open_log, open_state, put, read_all};
 
 fn open_file(path: &Path) -> Result<RedbLog<Kv>, OpenError> {
-    RedbLog::open(path, &identity())
+    RedbLog::open_with_codec(path, &identity(), PostcardCodec, &openconsensus_redb::Options::default())
 }
 
 fn open_state_file(path: &Path) -> Result<RedbStateMachine<Kv, KvApplication>, OpenError> {
-    RedbStateMachine::open(path, path.with_extension("snapshots"), &identity(), KvApplication)
+    RedbStateMachine::open_with_codec(
+        path,
+        path.with_extension("snapshots"),
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
 }
 
 fn assert_corrupt<T: std::fmt::Debug>(result: Result<T, OpenError>) {

@@ -31,18 +31,21 @@ pub(crate) fn options() -> GroupsOptions {
         .state(Options { state_sync_idle_ms: 1 << 40, ..Options::default() })
 }
 
-fn open(dir: impl AsRef<Path>) -> Result<RedbGroups<Kv>, OpenError> {
+fn open(dir: impl AsRef<Path>) -> Result<RedbGroups<Kv, PostcardCodec>, OpenError> {
     RedbGroups::open_with(dir, &identity(), KvApplication, PostcardCodec, &options())
 }
 
 /// Opens a store whose database is on a simulated disk, and whose other files are part of that disk's crash points.
-fn open_on(disk: &Disk, dir: &TempDir, options: &GroupsOptions) -> RedbGroups<Kv> {
+fn open_on(disk: &Disk, dir: &TempDir, options: &GroupsOptions) -> RedbGroups<Kv, PostcardCodec> {
     disk.watch(dir.path());
     RedbGroups::open_on(dir, disk.clone(), &identity(), KvApplication, PostcardCodec, options).unwrap()
 }
 
 /// Reopens each crash point twice: with none of the unsynced writes, and with a random subset.
-fn after_crashes(points: Vec<CrashPoint>, mut check: impl FnMut(&RedbGroups<Kv>, &Path, &Disk)) {
+fn after_crashes(
+    points: Vec<CrashPoint>,
+    mut check: impl FnMut(&RedbGroups<Kv, PostcardCodec>, &Path, &Disk),
+) {
     let mut random = fastrand::Rng::with_seed(1);
     for point in points {
         for disk in [point.strict(), point.torn(&mut random)] {
@@ -64,17 +67,17 @@ pub(crate) async fn write(
 }
 
 /// Creates a group in which the key `name` has the value `group N`, and builds a snapshot.
-fn named(groups: &RedbGroups<Kv>, group: u64) -> Stores {
+fn named(groups: &RedbGroups<Kv, PostcardCodec>, group: u64) -> Stores {
     let mut stores = block_on(groups.open(group, 1)).unwrap();
     block_on(write(&mut stores, [put("name", format!("group {group}"))])).unwrap();
     block_on(stores.1.build_snapshot()).unwrap();
     stores
 }
 
-fn reader(groups: &RedbGroups<Kv>, group: u64) -> KvReader {
+fn reader(groups: &RedbGroups<Kv, PostcardCodec>, group: u64) -> KvReader {
     groups.reader(group).expect("the group exists").into()
 }
 
-fn name(groups: &RedbGroups<Kv>, group: u64) -> Option<String> {
+fn name(groups: &RedbGroups<Kv, PostcardCodec>, group: u64) -> Option<String> {
     reader(groups, group).get("name").unwrap().map(|name| String::from_utf8(name).unwrap())
 }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
 use openconsensus::{
-    AppliedState, ApplyBatch, Entries, Entry, Index, LogId, Membership, Payload, RaftLogReader,
-    RaftLogStorage, RaftStateMachine, Term,
+    AppliedState, ApplyBatch, Entries, Entry, Index, LogId, Membership, Payload, PostcardCodec,
+    RaftLogReader, RaftLogStorage, RaftStateMachine, Term,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
@@ -22,13 +22,27 @@ pub(crate) fn identity() -> Identity {
 }
 
 pub(crate) fn open_log(dir: &Path) -> RedbLog<Kv> {
-    RedbLog::open(dir.join("log.redb"), &identity()).unwrap()
+    RedbLog::open_with_codec(
+        dir.join("log.redb"),
+        &identity(),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap()
 }
 
 pub(crate) type KvState = RedbStateMachine<Kv, KvApplication>;
 
 pub(crate) fn open_state(dir: &Path) -> KvState {
-    RedbStateMachine::open(dir.join("state.redb"), dir.join("snapshots"), &identity(), KvApplication).unwrap()
+    RedbStateMachine::open_with_codec(
+        dir.join("state.redb"),
+        dir.join("snapshots"),
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap()
 }
 
 pub(crate) fn put(key: impl Into<String>, value: impl Into<Vec<u8>>) -> Command {
@@ -101,7 +115,7 @@ pub(crate) fn open<C: StoredConfig, A: Application<C>>(
     identity: &Identity,
     application: A,
 ) -> Result<(RedbLog<C>, RedbStateMachine<C, A>), OpenError> {
-    openconsensus_redb::StoresBuilder::new(dir, identity).open_in_redb(application)
+    openconsensus_redb::StoresBuilder::with_codec(dir, identity, PostcardCodec).open_in_redb(application)
 }
 
 /// Small segments, none created in the background.

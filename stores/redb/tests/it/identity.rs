@@ -1,6 +1,6 @@
 //! Opening files that belong to another node, are in use, or cannot be created.
 
-use openconsensus::{Entries, RaftLogStorage};
+use openconsensus::{Entries, PostcardCodec, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, OpenError, RedbLog, RedbStateMachine};
@@ -21,7 +21,13 @@ fn log_of_another_owner_is_rejected() {
         (Identity::new("test", 2), "node 2 of cluster \"test\""),
         (Identity::new("else", 1), "node 1 of cluster \"else\""),
     ] {
-        let error = RedbLog::<Kv>::open(dir.path().join("log.redb"), &other).unwrap_err();
+        let error = RedbLog::<Kv>::open_with_codec(
+            dir.path().join("log.redb"),
+            &other,
+            PostcardCodec,
+            &openconsensus_redb::Options::default(),
+        )
+        .unwrap_err();
         assert_names_both(&error, "node 1 of cluster \"test\"", name);
     }
     assert_eq!(read_all(&open_log(dir.path())), entries(1, 1..4), "nothing was changed");
@@ -36,7 +42,15 @@ fn state_of_another_owner_is_rejected() {
         (Identity::new("test", 12), "node 12 of cluster \"test\""),
         (Identity::new("", 1), "node 1 of cluster \"\""),
     ] {
-        let error = RedbStateMachine::<Kv, _>::open(&state, &snapshots, &other, KvApplication).unwrap_err();
+        let error = RedbStateMachine::<Kv, _>::open_with_codec(
+            &state,
+            &snapshots,
+            &other,
+            KvApplication,
+            PostcardCodec,
+            &openconsensus_redb::Options::default(),
+        )
+        .unwrap_err();
         assert_names_both(&error, "node 1 of cluster \"test\"", name);
     }
 }
@@ -46,7 +60,13 @@ fn open_file_is_locked() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(dir.path());
     let state = open_state(dir.path());
-    let error = RedbLog::<Kv>::open(dir.path().join("log.redb"), &identity()).unwrap_err();
+    let error = RedbLog::<Kv>::open_with_codec(
+        dir.path().join("log.redb"),
+        &identity(),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
     assert!(error.to_string().contains("log.redb is in use"), "{error}");
     let error = open::<Kv, _>(dir.path(), &identity(), KvApplication).unwrap_err();
@@ -59,10 +79,23 @@ fn open_file_is_locked() {
 fn state_and_log_files_are_not_interchangeable() {
     let dir = tempfile::tempdir().unwrap();
     drop((open_log(dir.path()), open_state(dir.path())));
-    let error = RedbLog::<Kv>::open(dir.path().join("state.redb"), &identity()).unwrap_err();
+    let error = RedbLog::<Kv>::open_with_codec(
+        dir.path().join("state.redb"),
+        &identity(),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap_err();
     assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
     let path = dir.path().join("log.redb");
-    let error = RedbStateMachine::<Kv, _>::open(path, dir.path().join("s"), &identity(), KvApplication);
+    let error = RedbStateMachine::<Kv, _>::open_with_codec(
+        path,
+        dir.path().join("s"),
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    );
     let error = error.unwrap_err();
     assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
 }
@@ -89,13 +122,25 @@ fn failed_creation_is_an_io_error() {
     let dir = tempfile::tempdir().unwrap();
     let blocked = dir.path().join("blocked");
     std::fs::write(&blocked, "a file where a directory is needed").unwrap();
-    let error = RedbLog::<Kv>::open(blocked.join("log.redb"), &identity()).unwrap_err();
+    let error = RedbLog::<Kv>::open_with_codec(
+        blocked.join("log.redb"),
+        &identity(),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap_err();
     assert!(matches!(error, OpenError::Io { .. }), "{error}");
     // A dangling symlink is an error, not an absent file.
     #[cfg(unix)]
     {
         std::os::unix::fs::symlink(dir.path().join("nowhere"), dir.path().join("log.redb")).unwrap();
-        let error = RedbLog::<Kv>::open(dir.path().join("log.redb"), &identity()).unwrap_err();
+        let error = RedbLog::<Kv>::open_with_codec(
+            dir.path().join("log.redb"),
+            &identity(),
+            PostcardCodec,
+            &openconsensus_redb::Options::default(),
+        )
+        .unwrap_err();
         assert!(matches!(error, OpenError::Io { .. }), "{error}");
     }
 }

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use fastrand::Rng;
 use futures::executor::block_on;
-use openconsensus::{Entries, Entry, HardState, LogId, Payload, RaftLogStorage, RaftStateMachine};
+use openconsensus::{
+    Entries, Entry, HardState, LogId, Payload, PostcardCodec, RaftLogStorage, RaftStateMachine,
+};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{Identity, OpenError, Options, RedbLog, RedbStateMachine};
@@ -16,7 +18,8 @@ use crate::helpers::{
 };
 
 fn open(disk: &Disk) -> RedbLog<Kv> {
-    RedbLog::open_on("disk", disk.clone(), &identity(), &Options::default()).unwrap()
+    RedbLog::open_on_with_codec("disk", disk.clone(), &identity(), PostcardCodec, &Options::default())
+        .unwrap()
 }
 
 /// For each crash point: the disk without its unsynced writes, and two disks with random subsets of them.
@@ -215,7 +218,8 @@ fn emptied_store_is_not_treated_as_new() {
     // Empty, truncated, zeroed, and finally missing.
     for left in [vec![], original[..original.len() / 2].to_vec(), vec![0; original.len()]] {
         std::fs::write(&path, &left).unwrap();
-        let alone = RedbLog::<Kv>::open(&path, &identity()).unwrap_err();
+        let alone = RedbLog::<Kv>::open_with_codec(&path, &identity(), PostcardCodec, &Options::default())
+            .unwrap_err();
         assert!(matches!(alone, OpenError::Damaged { .. } | OpenError::Foreign { .. }), "{alone}");
         assert_eq!(std::fs::read(&path).unwrap(), left, "the file must be left unchanged for repair");
     }
@@ -238,7 +242,16 @@ fn applied_index_matches_the_effects_after_any_crash() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let open = |disk: &Disk| {
         let name = identity();
-        RedbStateMachine::open_on("disk", disk.clone(), dir.path(), &name, KvApplication, &options).unwrap()
+        RedbStateMachine::open_on_with_codec(
+            "disk",
+            disk.clone(),
+            dir.path(),
+            &name,
+            KvApplication,
+            PostcardCodec,
+            &options,
+        )
+        .unwrap()
     };
     let mut state = open(&disk);
     disk.record();
@@ -281,7 +294,15 @@ fn corrupt_snapshot_causes_no_fallback_or_reset() {
     let (name, content) = older.pop().unwrap();
     let reopen = || {
         let (path, name) = (dir.path().join("state.redb"), identity());
-        RedbStateMachine::<Kv, _>::open(path, &snapshot_dir, &name, KvApplication).unwrap()
+        RedbStateMachine::<Kv, _>::open_with_codec(
+            path,
+            &snapshot_dir,
+            &name,
+            KvApplication,
+            PostcardCodec,
+            &Options::default(),
+        )
+        .unwrap()
     };
     // Put the older snapshots back, as an operator might.
     for (old_name, old) in &older {
@@ -324,7 +345,16 @@ fn unreadable_snapshot_fails_the_open_and_loses_nothing() {
     // A symlink loop makes the file unreadable even for root, which ignores permissions.
     std::os::unix::fs::symlink(&snapshot, &snapshot).unwrap();
     let path = dir.path().join("state.redb");
-    let reopen = || RedbStateMachine::<Kv, _>::open(&path, &snapshot_dir, &identity(), KvApplication);
+    let reopen = || {
+        RedbStateMachine::<Kv, _>::open_with_codec(
+            &path,
+            &snapshot_dir,
+            &identity(),
+            KvApplication,
+            PostcardCodec,
+            &Options::default(),
+        )
+    };
     let error = reopen().unwrap_err();
     assert!(error.to_string().contains(&name), "{error}");
 

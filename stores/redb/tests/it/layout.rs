@@ -135,7 +135,7 @@ fn state_and_snapshot_match_the_spec() {
 fn stores_with_a_named_codec_match_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut state) =
-        StoresBuilder::new(&dir, &identity()).codec(MessagePackCodec).open_in_redb(KvApplication).unwrap();
+        StoresBuilder::with_codec(&dir, &identity(), MessagePackCodec).open_in_redb(KvApplication).unwrap();
     let hard_state = HardState { term: 3, voted_for: Some(200), commit: 1, store: StoreId::new(7) };
     block_on(log.save_hard_state(hard_state)).unwrap();
     let entry = membership_entry(LogId::new(3, 1));

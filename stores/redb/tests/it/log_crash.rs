@@ -1,7 +1,7 @@
 //! Crashes while the rows of an acknowledged purge are being deleted.
 
 use futures::executor::block_on;
-use openconsensus::{LogId, RaftLogStorage};
+use openconsensus::{LogId, PostcardCodec, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::{Options, RedbLog};
 use openconsensus_tests::eventually_blocking;
@@ -10,7 +10,8 @@ use crate::disk::Disk;
 use crate::helpers::{entries, identity, read_all};
 
 fn open(disk: &Disk) -> RedbLog<Kv> {
-    RedbLog::open_on("disk", disk.clone(), &identity(), &Options::default()).unwrap()
+    RedbLog::open_on_with_codec("disk", disk.clone(), &identity(), PostcardCodec, &Options::default())
+        .unwrap()
 }
 
 #[test]

@@ -3,14 +3,15 @@
 use std::io::ErrorKind;
 
 use futures::executor::block_on;
-use openconsensus::{HardState, LogId, RaftLogStorage};
+use openconsensus::{HardState, LogId, PostcardCodec, RaftLogStorage};
 use openconsensus_redb::{Options, RedbLog};
 
 use crate::disk::Disk;
 use crate::helpers::{entries, identity, read_all};
 
 fn open(disk: &Disk) -> RedbLog<openconsensus_memstore::kv::Kv> {
-    RedbLog::open_on("disk", disk.clone(), &identity(), &Options::default()).unwrap()
+    RedbLog::open_on_with_codec("disk", disk.clone(), &identity(), PostcardCodec, &Options::default())
+        .unwrap()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use futures::executor::block_on;
-use openconsensus::{LogId, RaftLogStorage, RaftStateMachine};
+use openconsensus::{LogId, PostcardCodec, RaftLogStorage, RaftStateMachine};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{OpenError, RedbLog, RedbStateMachine};
@@ -48,8 +48,10 @@ fn reopens_log_and_state() {
 #[test]
 fn default_log_is_the_wal() {
     let dir = tempfile::tempdir().unwrap();
-    let open =
-        || openconsensus_redb::StoresBuilder::new(dir.path(), &identity()).open::<Kv, _>(KvApplication);
+    let open = || {
+        openconsensus_redb::StoresBuilder::with_codec(dir.path(), &identity(), PostcardCodec)
+            .open::<Kv, _>(KvApplication)
+    };
     let (mut log, mut state) = open().unwrap();
     block_on(log.append(entries(1, 1..11), 0)).unwrap();
     apply(&mut state, (0..4).map(|i| put(format!("key {i}"), "value")));
@@ -69,7 +71,7 @@ fn default_log_is_the_wal() {
 fn wrong_log_type_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     with_entries(dir.path(), 0);
-    let error = openconsensus_redb::StoresBuilder::new(dir.path(), &identity())
+    let error = openconsensus_redb::StoresBuilder::with_codec(dir.path(), &identity(), PostcardCodec)
         .open::<Kv, _>(KvApplication)
         .map(drop)
         .unwrap_err();
@@ -77,7 +79,9 @@ fn wrong_log_type_is_rejected() {
 
     let dir = tempfile::tempdir().unwrap();
     drop(
-        openconsensus_redb::StoresBuilder::new(dir.path(), &identity()).open::<Kv, _>(KvApplication).unwrap(),
+        openconsensus_redb::StoresBuilder::with_codec(dir.path(), &identity(), PostcardCodec)
+            .open::<Kv, _>(KvApplication)
+            .unwrap(),
     );
     let error = try_open(dir.path()).map(drop).unwrap_err();
     assert!(error.to_string().contains("which `open` opens"), "{error}");

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    Config, EntryCodec, Host, InstallSnapshot, InstallSnapshotResponse, Message, MessagePackCodec,
-    NetworkError, Owner, PostcardCodec, Raft, RaftNetwork, SnapshotStream, StartError, TokioRuntime,
+    CommandGuard, Config, EntryCodec, Host, InstallSnapshot, InstallSnapshotResponse, Message,
+    MessagePackCodec, NetworkError, Owner, PostcardCodec, Raft, RaftNetwork, SnapshotStream, StartError,
+    TokioRuntime,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
@@ -89,7 +90,13 @@ async fn mismatched_identity_logs_a_warning() {
     let text = warnings(async { start(other_id.path(), 2).await.unwrap().shutdown().await }).await;
     assert!(text.contains(r#"log: node 1 of cluster "test"; state machine: node 1 of"#), "{text}");
 
-    let log = RedbLog::open(mixed.path().join("log.redb"), &Identity::new("else", 1)).unwrap();
+    let log = RedbLog::open_with_codec(
+        mixed.path().join("log.redb"),
+        &Identity::new("else", 1),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap();
     let (network, state) = (MemNetwork::new(1).node(1), open_state(mixed.path()));
     let started = Raft::start(1, Config::default(), TokioRuntime, network, log, state);
     let text = warnings(async { started.await.unwrap().shutdown().await }).await;
@@ -117,6 +124,10 @@ impl RaftNetwork<Kv> for Encoding {
 
     fn owner(&self) -> Option<Owner> {
         Some(Owner::new("test", 1).with_codec(self.0))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

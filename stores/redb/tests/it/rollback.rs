@@ -122,12 +122,19 @@ fn written_by_new(command: Command) -> [TempDir; 4] {
     [
         run(
             wal.path(),
-            StoresBuilder::new(&wal, &identity).wal(small_wal()).options(options.clone()).open(New).unwrap(),
+            StoresBuilder::with_codec(&wal, &identity, PostcardCodec)
+                .wal(small_wal())
+                .options(options.clone())
+                .open(New)
+                .unwrap(),
             command,
         ),
         run(
             redb.path(),
-            StoresBuilder::new(&redb, &identity).options(options.clone()).open_in_redb(New).unwrap(),
+            StoresBuilder::with_codec(&redb, &identity, PostcardCodec)
+                .options(options.clone())
+                .open_in_redb(New)
+                .unwrap(),
             command,
         ),
         wal,
@@ -140,8 +147,8 @@ fn open<C: openconsensus_redb::StoredConfig + Application<C>>(
     program: C,
 ) -> Result<RedbStateMachine<C, C>, OpenError> {
     Ok(match dir.path().join("log").exists() {
-        true => StoresBuilder::new(dir, &identity()).wal(small_wal()).open(program)?.1,
-        false => StoresBuilder::new(dir, &identity()).open_in_redb(program)?.1,
+        true => StoresBuilder::with_codec(dir, &identity(), PostcardCodec).wal(small_wal()).open(program)?.1,
+        false => StoresBuilder::with_codec(dir, &identity(), PostcardCodec).open_in_redb(program)?.1,
     })
 }
 
@@ -216,7 +223,7 @@ fn groups_of_a_newer_application_are_rejected_unchanged() {
 #[test]
 fn survivor_with_newer_commands_is_unsupported_not_lost() {
     for dir in written_by_new(Command::NewVariant) {
-        assert_unsupported(Survivor::<Old>::look(dir.path()).unwrap_err(), "log");
+        assert_unsupported(Survivor::<Old>::look_with_codec(dir.path(), PostcardCodec).unwrap_err(), "log");
     }
 }
 
@@ -280,7 +287,8 @@ fn older_application_installs_only_compatible_snapshots() {
     let mut old = open(&dir, Old).unwrap();
     let mut install = |command| {
         let [sender, ..] = written_by_new(command);
-        let backup = openconsensus_redb::Backup::open(sender.path().join(SNAPSHOT)).unwrap();
+        let backup =
+            openconsensus_redb::Backup::open_with_codec(sender.path().join(SNAPSHOT), PostcardCodec).unwrap();
         let installed = block_on(old.install_snapshot(backup.snapshot().unwrap()));
         assert_eq!(old.reader().view().unwrap().last_applied().unwrap().index, u64::from(installed.is_ok()));
         installed

@@ -4,14 +4,21 @@ use std::path::{Path, PathBuf};
 
 use futures::TryStreamExt;
 use futures::executor::block_on;
-use openconsensus::RaftStateMachine;
+use openconsensus::{PostcardCodec, RaftStateMachine};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{OpenError, Options, RedbStateMachine};
 
 use crate::helpers::{KvState, apply, batch_after, identity, open_state, put};
 
 fn try_open(dir: &Path) -> Result<KvState, OpenError> {
-    RedbStateMachine::open(dir.join("state.redb"), dir.join("snapshots"), &identity(), KvApplication)
+    RedbStateMachine::open_with_codec(
+        dir.join("state.redb"),
+        dir.join("snapshots"),
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &Options::default(),
+    )
 }
 
 /// Creates a state with a snapshot of several chunks, and returns the snapshot's path.
@@ -181,7 +188,15 @@ fn retention_deletes_old_snapshots_without_breaking_readers() {
     let open = || {
         let options = Options { snapshots_kept: 3, ..Options::default() };
         let (state, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-        RedbStateMachine::open_with(state, snapshots, &identity(), KvApplication, &options).unwrap()
+        RedbStateMachine::open_with_codec(
+            state,
+            snapshots,
+            &identity(),
+            KvApplication,
+            PostcardCodec,
+            &options,
+        )
+        .unwrap()
     };
     let names = || {
         let files = std::fs::read_dir(dir.path().join("snapshots")).unwrap();

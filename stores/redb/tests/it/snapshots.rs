@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, LogId, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
+    AppliedState, ApplyBatch, LogId, PostcardCodec, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
@@ -66,7 +66,17 @@ fn install_reproduces_the_state() {
 
     let identity = Identity::new("test", 2);
     let (path, snapshots) = (other_dir.path().join("state.redb"), other_dir.path().join("snapshots"));
-    let open = || RedbStateMachine::open(&path, &snapshots, &identity, KvApplication).unwrap();
+    let open = || {
+        RedbStateMachine::open_with_codec(
+            &path,
+            &snapshots,
+            &identity,
+            KvApplication,
+            PostcardCodec,
+            &openconsensus_redb::Options::default(),
+        )
+        .unwrap()
+    };
     let mut other = open();
     apply(&mut other, [put("to be gone", "1")]);
     block_on(other.install_snapshot(snapshot_of(&meta, &bytes))).unwrap();
@@ -216,7 +226,15 @@ fn rejects_snapshot_of_another_cluster() {
     let bytes = block_on(bytes_of(current(&mut state))).unwrap();
     let identity = Identity::new("else", 1);
     let (path, snapshots) = (other_dir.path().join("state.redb"), other_dir.path().join("snapshots"));
-    let mut other = RedbStateMachine::<Kv, _>::open(path, snapshots, &identity, KvApplication).unwrap();
+    let mut other = RedbStateMachine::<Kv, _>::open_with_codec(
+        path,
+        snapshots,
+        &identity,
+        KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap();
     let error = block_on(other.install_snapshot(snapshot_of(&meta, &bytes))).unwrap_err();
     assert!(error.to_string().contains("of cluster \"test\", this node of cluster \"else\""), "{error}");
 }
@@ -266,7 +284,14 @@ impl Application<Kv> for Typed {
 }
 
 fn open_typed(dir: &Path) -> Result<RedbStateMachine<Kv, Typed>, OpenError> {
-    RedbStateMachine::open(dir.join("state.redb"), dir.join("snapshots"), &identity(), Typed)
+    RedbStateMachine::open_with_codec(
+        dir.join("state.redb"),
+        dir.join("snapshots"),
+        &identity(),
+        Typed,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
 }
 
 #[test]
@@ -307,6 +332,14 @@ fn added_tables_block_a_rollback_once_they_have_rows() {
     block_on(later.apply(batch_after(&meta.applied_state(), numbered(3..4)))).unwrap();
     drop(later);
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let error = RedbStateMachine::<Kv, _>::open(path, snapshots, &identity(), KvApplication).unwrap_err();
+    let error = RedbStateMachine::<Kv, _>::open_with_codec(
+        path,
+        snapshots,
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )
+    .unwrap_err();
     assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
 }

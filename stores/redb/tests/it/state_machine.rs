@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
 use futures::executor::block_on;
-use openconsensus::{AppliedState, ApplyBatch, Entry, LogId, Payload, RaftStateMachine};
+use openconsensus::{AppliedState, ApplyBatch, Entry, LogId, Payload, PostcardCodec, RaftStateMachine};
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::redb::TableDefinition;
@@ -73,7 +73,15 @@ where
     let dir = tempfile::tempdir().unwrap();
     apply(&mut open_state(dir.path()), [put("a", "1")]);
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut state = RedbStateMachine::open(path, snapshots, &identity(), Hooked(hook)).unwrap();
+    let mut state = RedbStateMachine::open_with_codec(
+        path,
+        snapshots,
+        &identity(),
+        Hooked(hook),
+        PostcardCodec,
+        &Options::default(),
+    )
+    .unwrap();
     let before = block_on(state.applied_state()).unwrap();
     let batch = || batch_after(&before, [put("a", "2"), put("b", "3")]);
     let error = block_on(state.apply(batch())).unwrap_err();
@@ -184,7 +192,15 @@ fn reader_fails_rather_than_serve_rolled_back_state() {
         _ => Ok(responses),
     };
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut state = RedbStateMachine::open(path, snapshots, &identity(), Hooked(hook)).unwrap();
+    let mut state = RedbStateMachine::open_with_codec(
+        path,
+        snapshots,
+        &identity(),
+        Hooked(hook),
+        PostcardCodec,
+        &Options::default(),
+    )
+    .unwrap();
     let reader = state.reader();
     let first = batch_after(&AppliedState::default(), [put("a", "1")]);
     let second = batch_after(first.applied_state(), [put("a", "2")]);
@@ -237,7 +253,15 @@ fn slow_application_does_not_block_the_executor() {
         Ok(responses)
     });
     let (path, snapshots) = (dir.path().join("state.redb"), dir.path().join("snapshots"));
-    let mut state = RedbStateMachine::open(path, snapshots, &identity(), application).unwrap();
+    let mut state = RedbStateMachine::open_with_codec(
+        path,
+        snapshots,
+        &identity(),
+        application,
+        PostcardCodec,
+        &Options::default(),
+    )
+    .unwrap();
     let batch = batch_after(&AppliedState::default(), [put("a", "1")]);
     let mut applying = Box::pin(state.apply(batch));
     assert!(
@@ -255,12 +279,13 @@ fn fsyncs_by_entries_bytes_idle_time_and_on_drop() {
     let disk = Disk::default();
     let open = |disk: &Disk, options: &Options| {
         let application = KvApplication;
-        RedbStateMachine::<Kv, _>::open_on(
+        RedbStateMachine::<Kv, _>::open_on_with_codec(
             "disk",
             disk.clone(),
             dir.path(),
             &identity(),
             application,
+            PostcardCodec,
             options,
         )
         .unwrap()
@@ -310,7 +335,15 @@ fn dirty_pages_are_committed_in_small_parts() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), crate::disk::Disk::default());
     let options = Options { state_sync_idle_ms: 1 << 40, ..Options::default() };
     let open = |disk| {
-        RedbStateMachine::<Kv, _>::open_on("disk", disk, dir.path(), &identity(), KvApplication, &options)
+        RedbStateMachine::<Kv, _>::open_on_with_codec(
+            "disk",
+            disk,
+            dir.path(),
+            &identity(),
+            KvApplication,
+            PostcardCodec,
+            &options,
+        )
     };
     let mut state = open(disk.clone()).unwrap();
     for batch in 0..20 {

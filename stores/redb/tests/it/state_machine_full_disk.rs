@@ -4,7 +4,7 @@ use std::path::Path;
 
 use futures::FutureExt;
 use futures::executor::block_on;
-use openconsensus::{AppliedState, Index, LogId, RaftStateMachine};
+use openconsensus::{AppliedState, Index, LogId, PostcardCodec, RaftStateMachine};
 use openconsensus_memstore::kv::Command;
 use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{Options, RedbStateMachine};
@@ -19,8 +19,16 @@ fn options() -> Options {
 }
 
 fn open(disk: &Disk, snapshots: &Path) -> KvState {
-    RedbStateMachine::open_on("disk", disk.clone(), snapshots, &identity(), KvApplication, &options())
-        .unwrap()
+    RedbStateMachine::open_on_with_codec(
+        "disk",
+        disk.clone(),
+        snapshots,
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &options(),
+    )
+    .unwrap()
 }
 
 /// The command at `index`, which is the same in every run.
@@ -95,8 +103,15 @@ fn full_disk_leaves_a_consistent_state() {
 fn failed_background_fsync_is_reported() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
     let options = Options { state_sync_idle_ms: 1, ..Options::default() };
-    let state =
-        RedbStateMachine::open_on("disk", disk.clone(), dir.path(), &identity(), KvApplication, &options);
+    let state = RedbStateMachine::open_on_with_codec(
+        "disk",
+        disk.clone(),
+        dir.path(),
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &options,
+    );
     let mut state: KvState = state.unwrap();
     let mut failed = state.failed();
     assert!((&mut failed).now_or_never().is_none(), "nothing has failed");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use futures::executor::block_on;
-use openconsensus::{LogId, RaftLogStorage};
+use openconsensus::{LogId, PostcardCodec, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, OpenError, Survivor};
@@ -12,7 +12,7 @@ use openconsensus_redb::{Identity, OpenError, Survivor};
 use crate::helpers::{append, apply, entries, identity, membership_entry, open, put};
 
 fn inspect(dir: &Path) -> Survivor<Kv> {
-    Survivor::look(dir).unwrap()
+    Survivor::look_with_codec(dir, PostcardCodec).unwrap()
 }
 
 /// The paths and contents of all files under `dir`.
@@ -36,7 +36,9 @@ fn nodes(last: u64, applied: u64) -> [tempfile::TempDir; 2] {
     let [wal, redb] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let commands = || (0..applied).map(|i| put(format!("key {i}"), "value"));
     let (mut log, mut state) =
-        openconsensus_redb::StoresBuilder::new(wal.path(), &identity()).open(KvApplication).unwrap();
+        openconsensus_redb::StoresBuilder::with_codec(wal.path(), &identity(), PostcardCodec)
+            .open(KvApplication)
+            .unwrap();
     block_on(log.append(entries(1, 1..last), 0)).unwrap();
     block_on(log.append(vec![membership_entry(LogId::new(1, last))].into(), 0)).unwrap();
     apply(&mut state, commands());
@@ -92,11 +94,18 @@ fn rejects_survivors_of_different_clusters() {
 #[test]
 fn rejects_running_or_stateless_node() {
     let [wal, redb] = nodes(10, 4);
-    let running =
-        openconsensus_redb::StoresBuilder::new(wal.path(), &identity()).open::<Kv, _>(KvApplication).unwrap();
-    assert!(matches!(Survivor::<Kv>::look(wal.path()), Err(OpenError::Locked { .. })));
+    let running = openconsensus_redb::StoresBuilder::with_codec(wal.path(), &identity(), PostcardCodec)
+        .open::<Kv, _>(KvApplication)
+        .unwrap();
+    assert!(matches!(
+        Survivor::<Kv>::look_with_codec(wal.path(), PostcardCodec),
+        Err(OpenError::Locked { .. })
+    ));
     drop(running);
     inspect(wal.path());
     fs::remove_file(redb.path().join("state.redb")).unwrap();
-    assert!(matches!(Survivor::<Kv>::look(redb.path()), Err(OpenError::Foreign { .. })));
+    assert!(matches!(
+        Survivor::<Kv>::look_with_codec(redb.path(), PostcardCodec),
+        Err(OpenError::Foreign { .. })
+    ));
 }

@@ -123,7 +123,7 @@ fn listing(entries: &[(&str, Option<u64>)]) -> Snapshot<Kv> {
 
 fn backup(dir: &Path, bytes: &[u8]) -> io::Result<Backup<Kv>> {
     fs::write(dir.join("backup"), bytes)?;
-    Backup::open(dir.join("backup"))
+    Backup::open_with_codec(dir.join("backup"), PostcardCodec)
 }
 
 #[track_caller]

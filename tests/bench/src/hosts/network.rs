@@ -3,8 +3,8 @@
 use std::future::{Future, ready};
 
 use openconsensus::{
-    AnyError, Host, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, RaftNetwork,
-    SnapshotStream,
+    AnyError, CommandGuard, Host, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
+    RaftNetwork, SnapshotStream,
 };
 use openconsensus_memstore::kv::Kv;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -46,6 +46,10 @@ impl RaftNetwork<Kv> for Channels {
         _data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
         ready(Err(NetworkError::Unreachable(AnyError::error("snapshots are turned off"))))
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

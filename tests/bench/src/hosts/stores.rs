@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, GroupId, Groups, PostcardCodec, RaftStateMachine, Snapshot,
-    SnapshotMeta,
+    AppliedState, ApplyBatch, BoxFuture, GroupId, Groups, PostcardCodec, RaftStateMachine, Sessions,
+    Snapshot, SnapshotMeta,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_wal::{HostLog, Identity, OpenError, WalLog, WalOptions};
@@ -59,5 +59,9 @@ impl RaftStateMachine<Kv> for Sink {
 
     async fn install_snapshot(&mut self, _snapshot: Snapshot<Kv>) -> io::Result<()> {
         Err(io::Error::other("snapshots are turned off"))
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }

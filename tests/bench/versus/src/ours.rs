@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
-use openconsensus::{
+use openconsensus::{Sessions, CommandGuard, 
     AnyError, AppliedState, ApplyBatch, BoxFuture, Config, InstallSnapshot, InstallSnapshotResponse, Message,
     NetworkError, Observed, Raft, RaftNetwork, RaftStateMachine, RoleName, Snapshot, SnapshotMeta,
     SnapshotStream, StateChange, TokioRuntime, Tuning, TypeConfig,
@@ -58,6 +58,8 @@ impl RaftNetwork<Types> for Direct {
         let stopped = || NetworkError::Unreachable(AnyError::error("the node is not running"));
         async move { raft.ok_or_else(stopped)?.receive_snapshot(request, data).await.map_err(|_| stopped()) }
     }
+
+fn command_guard(&self) -> Option<CommandGuard<Types>> { None }
 }
 
 /// Counts commands. Several can share a count.
@@ -124,6 +126,8 @@ impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for C
     async fn install_snapshot(&mut self, _snapshot: Snapshot<C>) -> io::Result<()> {
         Err(io::Error::other("this benchmark sends no snapshots"))
     }
+
+async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> { Ok(None) }
 }
 
 /// Three voters with a leader. With `APPLY_TASKS`, their state machines apply in tasks instead of inline.

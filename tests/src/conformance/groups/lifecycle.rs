@@ -125,5 +125,9 @@ fn ensure_rejected<C: TypeConfig>(
     id: C::NodeId,
 ) -> Result<(), CheckError> {
     let observed = format!("{when}, `invited` accepts the removed node {id}, which would come back empty");
-    ensure(!groups.invited(REMOVED, id), observed, "`false`")
+    ensure(!groups.invited(REMOVED, id), observed, "`false`")?;
+    let observed = format!(
+        "{when}, `was_removed` denies the removal of node {id}, which `Host::open` would create again"
+    );
+    ensure(groups.was_removed(REMOVED, id), observed, "`true`")
 }

@@ -34,7 +34,7 @@ where
         ensure(
             !are_rows_taken.load(Ordering::Relaxed),
             "`apply` stores session rows, but `sessions` returns `None`",
-            "the stored table, or a session write stops the node; a wrapper must forward every method that has a default",
+            "the stored table, or a session write stops the node; a wrapper must forward it",
         )?;
         return skip_without_sessions();
     }

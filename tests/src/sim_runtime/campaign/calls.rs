@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use openconsensus::{
-    AnyError, AsyncRuntime, ByteNetwork, ByteTransport, CodecError, EntryCodec, InstallSnapshot,
-    InstallSnapshotResponse, Message, NetworkError, RaftNetwork, RequestNetworkLimits, RequestTransport,
-    SnapshotStream, TypeConfig,
+    AnyError, AsyncRuntime, ByteNetwork, ByteTransport, CodecError, CommandGuard, EntryCodec,
+    InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, RaftNetwork, RequestNetworkLimits,
+    RequestTransport, SnapshotStream, TypeConfig,
 };
 use openconsensus_memstore::kv::{Command, Response};
 
@@ -51,6 +51,10 @@ impl RequestTransport<RankedKv> for Calls {
         data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
         self.connections.links.inner.send_snapshot(peer, node, request, data).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<RankedKv>> {
+        None
     }
 }
 

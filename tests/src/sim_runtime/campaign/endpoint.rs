@@ -4,8 +4,8 @@ use std::future::ready;
 use std::sync::Arc;
 
 use openconsensus::{
-    AnyError, BoxFuture, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message, NetworkError,
-    RaftNetwork, RequestNetwork, RequestNetworkLimits, Schema, SnapshotStream, Tuning,
+    AnyError, BoxFuture, CommandGuard, InstallSnapshot, InstallSnapshotResponse, MaybeSend, Message,
+    NetworkError, RaftNetwork, RequestNetwork, RequestNetworkLimits, Schema, SnapshotStream, Tuning,
 };
 
 use super::calls::{Calls, OverBytes};
@@ -123,5 +123,9 @@ impl RaftNetwork<RankedKv> for Endpoint {
             Network::Links | Network::Requests(_) => self.links.inner.peer_schema(peer, node),
             Network::Bytes(network) => network.peer_schema(peer, node),
         }
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<RankedKv>> {
+        None
     }
 }

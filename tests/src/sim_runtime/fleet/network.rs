@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    AnyError, Between, BoxFuture, Fatal, GroupId, Host, InstallSnapshot, InstallSnapshotResponse, MaybeSend,
-    Message, NetworkError, Raft, RaftNetwork, Receiver, Schema, SnapshotStream,
+    AnyError, Between, BoxFuture, CommandGuard, Fatal, GroupId, Host, InstallSnapshot,
+    InstallSnapshotResponse, MaybeSend, Message, NetworkError, Raft, RaftNetwork, Receiver, Schema,
+    SnapshotStream,
 };
 
 use super::App;
@@ -78,6 +79,10 @@ impl<W: App, C: App> RaftNetwork<C> for Port<W> {
 
     fn peer_schema(&self, peer: u64, _: &u32) -> BoxFuture<'static, Result<Schema, NetworkError>> {
         lock(&self.links).peer_schema(self.machine, peer)
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
     }
 }
 

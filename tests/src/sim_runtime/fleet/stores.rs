@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, FreeSpace, GroupId, Groups, HardState, Index, LogId,
-    LogState, OrWitness, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, Schema, Sessions,
-    Snapshot, SnapshotMeta, StateDigest, Witness, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, FreeSpace, GroupId, Groups, HardState, Index,
+    LogId, LogState, OrWitness, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, Schema,
+    Sessions, Snapshot, SnapshotMeta, StateDigest, Witness, snapshot_stream,
 };
 use openconsensus_memstore::{MemLog, MemLogReader, MemWitnessStorage};
 use serde::{Deserialize, Serialize};
@@ -352,6 +352,10 @@ impl<W: App, C: App> RaftLogStorage<C> for Log<MemLog<W>> {
         self.device.fsync().await;
         self.release(0..upto.index + 1);
         self.inner.purge(upto).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
     }
 }
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use openconsensus::{
-    ByteTransport, Config, Fatal, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Raft,
-    RaftNetwork, SnapshotStream, TokioRuntime,
+    ByteTransport, CommandGuard, Config, Fatal, InstallSnapshot, InstallSnapshotResponse, Message,
+    NetworkError, Raft, RaftNetwork, SnapshotStream, TokioRuntime,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemLog, MemStateMachine};
@@ -122,6 +122,10 @@ impl RaftNetwork<Kv> for Panicking<Network> {
         data: SnapshotStream,
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + 'static {
         self.0.send_snapshot(peer, node, request, data)
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

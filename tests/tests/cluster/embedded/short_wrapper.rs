@@ -2,13 +2,15 @@
 
 use std::io;
 
-use openconsensus::{AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Snapshot, SnapshotMeta};
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+};
 use openconsensus_memstore::MemStateMachine;
 use openconsensus_memstore::kv::{Kv, Response};
 
-pub(super) struct Short(pub(super) MemStateMachine);
+pub(super) struct Short<M = MemStateMachine>(pub(super) M);
 
-impl RaftStateMachine<Kv> for Short {
+impl<M: RaftStateMachine<Kv>> RaftStateMachine<Kv> for Short<M> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
         self.0.applied_state().await
     }
@@ -27,5 +29,9 @@ impl RaftStateMachine<Kv> for Short {
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
         self.0.install_snapshot(snapshot).await
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        self.0.sessions().await
     }
 }

@@ -73,29 +73,13 @@ async fn start_short(log: &MemLog<Kv>, disk: &KvDisk) -> Raft<Kv> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_node_warns_once_of_hidden_sessions() {
-    let run = async {
-        let raft = start_short(&MemLog::new(), &KvDisk::new()).await;
-        raft.initialize(addresses([1])).await.unwrap();
-        raft.write(put("key", "value")).await.unwrap();
-    };
-    assert_eq!(count_events("raft.sessions.hidden", run).await, 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn start_warns_of_hidden_methods_that_the_stored_data_reveals() {
+async fn start_warns_of_a_hidden_make_durable_that_the_stored_data_reveals() {
     let (mut log, disk) = (MemLog::new(), KvDisk::new());
-    let run = async {
-        let raft = Servers::plain()
-            .start_with(1, log.clone(), MemStateMachine::persistent(&disk), Box::new(|_| {}))
-            .await;
-        raft.initialize(addresses([1])).await.unwrap();
-        raft.session().write(&put("key", "value")).await.unwrap();
-        raft.shutdown().await;
-    };
-    assert_eq!(count_events("raft.sessions.hidden", run).await, 0);
+    let raft = start_short(&log, &disk).await;
+    raft.initialize(addresses([1])).await.unwrap();
+    raft.session().write(&put("key", "value")).await.unwrap();
+    raft.shutdown().await;
     let restart = async |log: &MemLog<Kv>| start_short(log, &disk).await.shutdown().await;
-    assert_eq!(count_events("raft.sessions.hidden", restart(&log)).await, 1);
     assert_eq!(count_events("raft.durability.hidden", restart(&log)).await, 0);
     // As a node does after `make_durable`.
     log.load().await.unwrap();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, Entry, LogId, Payload, RaftStateMachine, Snapshot, SnapshotMeta,
+    AppliedState, ApplyBatch, Entry, LogId, Payload, PostcardCodec, RaftStateMachine, Snapshot, SnapshotMeta,
     snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};
@@ -120,8 +120,15 @@ fn redb_snapshot_is_point_in_time() {
     let machine = |id: u64| {
         let dir = dir.path().join(id.to_string());
         let identity = Identity::new("known bugs", id);
-        RedbStateMachine::open(dir.join("state.redb"), dir.join("snapshots"), &identity, KvApplication)
-            .unwrap()
+        RedbStateMachine::open_with_codec(
+            dir.join("state.redb"),
+            dir.join("snapshots"),
+            &identity,
+            KvApplication,
+            PostcardCodec,
+            &openconsensus_redb::Options::default(),
+        )
+        .unwrap()
     };
     check_consistency(machine(1), machine(2), |machine| {
         let reader = KvReader::new(machine);

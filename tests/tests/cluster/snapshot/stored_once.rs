@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, Config, FreeSpace, HealthFault, Index, Raft, RaftStateMachine,
-    Snapshot, SnapshotMeta, TokioRuntime, Tuning, snapshot_stream,
+    Sessions, Snapshot, SnapshotMeta, TokioRuntime, Tuning, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
@@ -140,6 +140,10 @@ impl RaftStateMachine<Sizes> for State {
         let mut disk = self.lock();
         (disk.applied, disk.snapshot) = (meta.applied_state(), Some(meta));
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Sizes>>> {
+        Ok(None)
     }
 }
 

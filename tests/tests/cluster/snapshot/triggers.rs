@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use futures::stream;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, GroupId, Groups, Host, NodeOptions, Raft,
-    RaftStateMachine, Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig, snapshot_stream,
+    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig,
+    snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
@@ -75,6 +76,10 @@ impl RaftStateMachine<Sizes> for State {
 
     async fn install_snapshot(&mut self, _: Snapshot<Sizes>) -> io::Result<()> {
         Err(io::Error::other("a single node receives no snapshot"))
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Sizes>>> {
+        Ok(None)
     }
 }
 

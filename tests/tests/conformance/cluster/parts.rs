@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, Body, BoxFuture, Entries, HardState, Index, InstallSnapshot,
+    AppliedState, ApplyBatch, Body, BoxFuture, CommandGuard, Entries, HardState, Index, InstallSnapshot,
     InstallSnapshotResponse, LogId, LogState, Message, NetworkError, Payload, RaftLogStorage, RaftNetwork,
     RaftStateMachine, Receiver, Sessions, Snapshot, SnapshotMeta, SnapshotStream,
 };
@@ -89,6 +89,10 @@ impl RaftLogStorage<Kv> for Broken<MemLog<Kv>> {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.1.purge(upto).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 
@@ -219,6 +223,10 @@ impl RaftNetwork<Kv> for Broken<MemNetworkNode<Kv>> {
         }
         let transfer: BoxFuture<'static, _> = Box::pin(self.1.send_snapshot(peer, node, request, data));
         transfer
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

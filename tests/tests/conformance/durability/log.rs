@@ -4,7 +4,9 @@ use std::io;
 use std::ops::Range;
 
 use futures::executor::block_on;
-use openconsensus::{Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage};
+use openconsensus::{
+    CommandGuard, Entries, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage,
+};
 use openconsensus_memstore::MemLog;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{KvSamples, LogStorageFactory, Report, Samples, check_log_storage};
@@ -184,6 +186,10 @@ impl RaftLogStorage<Kv> for Log {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.write(Record::Purge(upto)).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

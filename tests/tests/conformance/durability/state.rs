@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures::executor::block_on;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Sessions, Snapshot, SnapshotMeta, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_tests::conformance::{
@@ -344,5 +344,9 @@ impl RaftStateMachine<Kv> for Database {
             Bug::InstallClaimsFullDisk => self.journal.fsync().map_err(|_| io::ErrorKind::StorageFull.into()),
             _ => self.fsync(),
         }
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }

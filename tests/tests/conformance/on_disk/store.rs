@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, ByteForm, PostcardCodec, RaftStateMachine, Snapshot, SnapshotMeta,
+    AppliedState, ApplyBatch, BoxFuture, ByteForm, PostcardCodec, RaftStateMachine, Sessions, Snapshot,
+    SnapshotMeta,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_store_state::{CopySource, CopyTarget, FileSnapshots, sync_and_evict};
@@ -128,6 +129,10 @@ impl RaftStateMachine<Kv> for Store {
 
     async fn remove_snapshot(&mut self) -> io::Result<()> {
         self.snapshots.remove().await
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        Ok(None)
     }
 }
 

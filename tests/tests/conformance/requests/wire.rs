@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use openconsensus::{
-    AnyError, AsyncRuntime, ByteForm, ByteNetwork, ByteTransport, InstallSnapshot, InstallSnapshotResponse,
-    Message, NetworkError, PostcardCodec, RaftNetwork, Receiver, RequestNetwork, RequestNetworkLimits,
-    RequestTransport, SnapshotStream, snapshot_stream,
+    AnyError, AsyncRuntime, ByteForm, ByteNetwork, ByteTransport, CommandGuard, InstallSnapshot,
+    InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, Receiver, RequestNetwork,
+    RequestNetworkLimits, RequestTransport, SnapshotStream, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_tests::conformance::{KvSamples, NetworkFactory, Samples, Started};
@@ -352,6 +352,10 @@ impl RequestTransport<Kv> for Calls {
             Err(error) = sending => Err(error),
         }
     }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
+    }
 }
 
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -416,6 +420,10 @@ impl RaftNetwork<Kv> for Network {
 
     fn message_bytes_max(&self) -> Option<u64> {
         either!(self.message_bytes_max())
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures::channel::mpsc::UnboundedSender;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, GroupId, Groups, Membership, RaftStateMachine, Snapshot,
+    AppliedState, ApplyBatch, BoxFuture, GroupId, Groups, Membership, RaftStateMachine, Sessions, Snapshot,
     SnapshotMeta, Stamp, TypeConfig, begin_split_off, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
@@ -227,5 +227,9 @@ impl RaftStateMachine<Sets> for Machine {
             replica.snapshot = Some((meta, bytes));
         });
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Sets>>> {
+        Ok(None)
     }
 }

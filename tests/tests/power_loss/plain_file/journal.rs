@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::ptr::{null, null_mut};
 
-use openconsensus::{Entries, Entry, HardState, Index, LogId, LogState, RaftLogStorage};
+use openconsensus::{CommandGuard, Entries, Entry, HardState, Index, LogId, LogState, RaftLogStorage};
 use openconsensus_memstore::MemLog;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_store_state::sync_and_evict;
@@ -201,5 +201,9 @@ impl RaftLogStorage<Kv> for Journal {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.store(Record::Purge(upto)).await
+    }
+
+    fn command_guard(&self) -> Option<CommandGuard<Kv>> {
+        None
     }
 }

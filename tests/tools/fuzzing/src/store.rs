@@ -10,7 +10,7 @@ use futures::executor::block_on;
 use futures::{StreamExt, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, Entries, Entry, HardState, Index, LogId, LogState, Membership, Payload,
-    RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
+    PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::KvApplication;
@@ -97,7 +97,15 @@ fn intact_log() -> &'static IntactLog {
     static INTACT: OnceLock<IntactLog> = OnceLock::new();
     INTACT.get_or_init(|| {
         let file = File::default();
-        let open = || RedbLog::<Kv>::open_on("whole", file.clone(), &identity(), &Options::default());
+        let open = || {
+            RedbLog::<Kv>::open_on_with_codec(
+                "whole",
+                file.clone(),
+                &identity(),
+                PostcardCodec,
+                &Options::default(),
+            )
+        };
         let mut states = Vec::new();
         let mut entries = BTreeMap::new();
         let mut write = |operation: &dyn Fn(&mut RedbLog<Kv>) -> io::Result<()>| {
@@ -150,7 +158,15 @@ fn open_state() -> (tempfile::TempDir, State) {
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let snapshots = dir.path().join("snapshots");
     let options = Options::default();
-    let state = State::open_on("state", File::default(), snapshots, &identity(), KvApplication, &options);
+    let state = State::open_on_with_codec(
+        "state",
+        File::default(),
+        snapshots,
+        &identity(),
+        KvApplication,
+        PostcardCodec,
+        &options,
+    );
     (dir, state.expect("a new state can be made"))
 }
 
@@ -223,7 +239,9 @@ fn open_corrupt_log(input: &mut BytesIn<'_>) {
     corrupt(&mut bytes, &intact.data_offsets, input);
     let is_empty = bytes.is_empty();
     let file = File(Arc::new(Mutex::new(bytes)));
-    let Ok(mut log) = RedbLog::<Kv>::open_on("corrupt", file, &identity(), &Options::default()) else {
+    let Ok(mut log) =
+        RedbLog::<Kv>::open_on_with_codec("corrupt", file, &identity(), PostcardCodec, &Options::default())
+    else {
         return;
     };
     let Ok(state) = block_on(log.load()) else { return };

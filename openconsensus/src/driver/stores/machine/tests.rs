@@ -53,7 +53,7 @@ impl Fixture {
             machine: Arc::default(),
         };
         let applier = Applier {
-            probes_sessions: false,
+            is_row_check_due: false,
             first_flush: None,
             state_machine: fixture.state_machine.clone(),
             reader: fixture.log.clone(),

@@ -3,6 +3,7 @@
 use std::io;
 
 use futures::executor::block_on;
+use openconsensus::PostcardCodec;
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::KvReader;
 use openconsensus_redb::{GroupStateMachine, RedbGroups};
@@ -36,13 +37,13 @@ fn image(point: &CrashPoint) -> (Disk, TempDir) {
 
 impl GroupsFactory<Kv> for Hosts {
     type Disk = (Disk, TempDir);
-    type Groups = RedbGroups<Kv>;
+    type Groups = RedbGroups<Kv, PostcardCodec>;
 
     fn disk(&self) -> Self::Disk {
         (Disk::default(), tempfile::tempdir().unwrap())
     }
 
-    async fn open(&self, (disk, dir): &Self::Disk) -> io::Result<RedbGroups<Kv>> {
+    async fn open(&self, (disk, dir): &Self::Disk) -> io::Result<RedbGroups<Kv, PostcardCodec>> {
         Ok(open_on(disk, dir, &options()))
     }
 

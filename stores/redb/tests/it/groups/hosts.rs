@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use openconsensus::{Config, Host, Raft, SessionWrite, TokioRuntime, restore_cluster};
+use openconsensus::{Config, Host, PostcardCodec, Raft, SessionWrite, TokioRuntime, restore_cluster};
 use openconsensus_redb::{Backup, Identity};
 use openconsensus_tests::{ClusterOptions, MemNetwork, eventually};
 
@@ -14,7 +14,11 @@ use crate::helpers::copy_of;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn start(dir: &TempDir, id: u64, network: &MemNetwork<Kv>) -> (Host<Kv>, RedbGroups<Kv>) {
+async fn start(
+    dir: &TempDir,
+    id: u64,
+    network: &MemNetwork<Kv>,
+) -> (Host<Kv>, RedbGroups<Kv, PostcardCodec>) {
     let identity = Identity::new("test", id);
     let groups = RedbGroups::open_with(dir, &identity, KvApplication, PostcardCodec, &options()).unwrap();
     let config = Config { election_timeout_ms: 500, log_keep_entries: 0, ..ClusterOptions::config() };
@@ -50,6 +54,8 @@ async fn hosts_transfer_snapshots_and_survive_a_kill() {
     assert!(comparison.is_consistent() && comparison.digests.len() == 2, "{comparison}");
     second.remove(7, 2).await.unwrap();
     assert!(groups.reader(7).is_none() && !groups.invited(7, 2));
+    assert!(matches!(second.open(7, 2).await, Err(openconsensus::OpenError::Removed { id: 2 })));
+    assert!(groups.reader(7).is_none());
 
     let killed = copy_of(dirs[0].path());
     first.shutdown().await;
@@ -73,8 +79,12 @@ async fn backup_restores_as_another_group() {
     let file = dir.path().join("backup");
     std::fs::write(&file, snapshot.data.try_collect::<Vec<_>>().await.unwrap().concat()).unwrap();
 
+    // The restore reuses the ids of a removed node.
+    host.open(8, 1).await.unwrap();
+    host.remove(8, 1).await.unwrap();
+    host.open(8, 1).await.unwrap_err();
     let (log, machine) = groups.open(8, 1).await.unwrap();
-    let backup = Backup::<Kv>::open(&file).unwrap().snapshot().unwrap();
+    let backup = Backup::<Kv>::open_with_codec(&file, PostcardCodec).unwrap().snapshot().unwrap();
     restore_cluster(1, "first".into(), TokioRuntime, log, machine, backup).await.unwrap();
     host.open(8, 1).await.unwrap().session().write(&put("new", "value")).await.unwrap();
     assert_eq!(name(&groups, 8).unwrap(), "group 7");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use openconsensus::{DeploymentId, EntryCodec, HardState, MessagePackCodec};
+use openconsensus::{DeploymentId, EntryCodec, HardState, MessagePackCodec, PostcardCodec};
 use openconsensus_redb::Identity;
 use openconsensus_redb::redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
@@ -71,7 +71,9 @@ fn rejects_another_owner_codec_version_or_kind() {
         RedbGroups::open_with(dir, &identity(), KvApplication, MessagePackCodec, &options)
     });
     let open_single = |dir: &Path| {
-        openconsensus_redb::StoresBuilder::new(dir, &identity()).wal(small_wal()).open(KvApplication)
+        openconsensus_redb::StoresBuilder::with_codec(dir, &identity(), PostcardCodec)
+            .wal(small_wal())
+            .open(KvApplication)
     };
     assert_rejected(&dir, "`RedbGroups` opens", open_single);
     open_single(single.path()).unwrap();

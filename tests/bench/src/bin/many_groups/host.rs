@@ -55,7 +55,7 @@ pub(crate) async fn run(id: u64, ports: &[u16]) -> Result<(), Failure> {
     let nodes: BTreeMap<u64, String> =
         (1..).zip(ports.iter().map(|port| format!("127.0.0.1:{port}"))).collect();
     let server = GrpcServer::bind(&nodes[&id]).await?;
-    let network = GrpcNetwork::<Kv>::new(GrpcConfig::new("groups"), id)?;
+    let network = GrpcNetwork::<Kv, PostcardCodec>::new(GrpcConfig::new("groups"), id)?;
     let log = HostLog::open("log", &Identity::new("groups", id), &WalOptions::default())?;
     let config = Config {
         election_timeout_ms: 500,

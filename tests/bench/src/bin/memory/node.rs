@@ -111,7 +111,7 @@ pub(crate) struct Sample {
 pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
     let server = GrpcServer::bind(&args.listen).await?;
     let address = server.local_addr().to_string();
-    let network = GrpcNetwork::<Load>::new(limits::network(args.limits), args.id)?;
+    let network = GrpcNetwork::<Load, PostcardCodec>::new(limits::network(args.limits), args.id)?;
     let disk = args.disk_ms.map_or_else(Pace::default, |ms| Pace {
         call: Duration::from_millis(ms),
         bytes_per_second: Some(16 << 20),
@@ -124,7 +124,12 @@ pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
             start(&args, &network, Paced { log: SparseLog::default(), pace: disk }, sum).await?
         }
         LogKind::Redb => {
-            let log = RedbLog::open(args.directory.join("log.redb"), &Identity::new("memory", args.id))?;
+            let log = RedbLog::open_with_codec(
+                args.directory.join("log.redb"),
+                &Identity::new("memory", args.id),
+                PostcardCodec,
+                &openconsensus_redb::Options::default(),
+            )?;
             start(&args, &network, Paced { log, pace: disk }, sum).await?
         }
         LogKind::Wal => {
@@ -148,7 +153,7 @@ pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
 
 async fn start<L: RaftLogStorage<Load>>(
     args: &NodeArgs,
-    network: &GrpcNetwork<Load>,
+    network: &GrpcNetwork<Load, PostcardCodec>,
     log: L,
     sum: Sum,
 ) -> Result<Raft<Load>, Failure> {
@@ -158,7 +163,7 @@ async fn start<L: RaftLogStorage<Load>>(
 async fn lead(
     args: &NodeArgs,
     raft: Raft<Load>,
-    network: GrpcNetwork<Load>,
+    network: GrpcNetwork<Load, PostcardCodec>,
     address: String,
 ) -> Result<(), Failure> {
     let members: BTreeMap<u64, String> = args.peer.iter().cloned().chain([(args.id, address)]).collect();
@@ -185,7 +190,7 @@ async fn lead(
 
 fn sample(
     metrics: &RaftMetrics<Load>,
-    network: &GrpcNetwork<Load>,
+    network: &GrpcNetwork<Load, PostcardCodec>,
     began: Instant,
     applied_commands: u64,
 ) -> Result<Sample, Failure> {

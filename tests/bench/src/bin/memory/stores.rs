@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, Entry, HardState, Index, LogId, LogState, Membership,
-    Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, TypeConfig,
-    snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, Entry, HardState, Index, LogId, LogState,
+    Membership, Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+    TypeConfig, snapshot_stream,
 };
 use openconsensus_bench::Pace;
 use serde::{Deserialize, Serialize};
@@ -126,6 +126,10 @@ impl RaftLogStorage<Load> for SparseLog {
         data.purged = upto;
         Ok(())
     }
+
+    fn command_guard(&self) -> Option<CommandGuard<Load>> {
+        None
+    }
 }
 
 impl RaftLogReader<Load> for SparseLog {
@@ -235,5 +239,9 @@ impl RaftStateMachine<Load> for Sum {
         self.bytes = u64::from_le_bytes(sum);
         self.applied = snapshot.meta.applied_state();
         self.take_snapshot().map(drop)
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Load>>> {
+        Ok(None)
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Snapshot, SnapshotMeta, SnapshotStream,
+    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Sessions, Snapshot, SnapshotMeta, SnapshotStream,
     snapshot_stream,
 };
 
@@ -131,6 +131,10 @@ impl RaftStateMachine<Blob> for Table {
         let meta = self.build_snapshot().await?;
         assert_eq!(meta.last, snapshot.meta.last, "the state must match the installed snapshot");
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Blob>>> {
+        Ok(None)
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use futures::FutureExt;
 use futures::future::Either;
 use openconsensus::{
-    AnyError, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, Raft,
-    RaftNetwork, SnapshotStream,
+    AnyError, CommandGuard, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError, PostcardCodec,
+    Raft, RaftNetwork, SnapshotStream,
 };
 use openconsensus_network_grpc::GrpcNetwork;
 
@@ -42,7 +42,7 @@ pub(crate) enum Net {
         id: u64,
         switch: Switch,
     },
-    Grpc(GrpcNetwork<Blob>),
+    Grpc(GrpcNetwork<Blob, PostcardCodec>),
 }
 
 impl RaftNetwork<Blob> for Net {

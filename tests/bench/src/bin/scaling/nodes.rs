@@ -166,7 +166,12 @@ impl Cluster {
                 start(id, &self.plan.config, network.clone(), log, machine).await?
             }
             LogKind::Redb => {
-                let log = RedbLog::open(directory.join("log.redb"), &Identity::new("scaling", id))?;
+                let log = RedbLog::open_with_codec(
+                    directory.join("log.redb"),
+                    &Identity::new("scaling", id),
+                    PostcardCodec,
+                    &openconsensus_redb::Options::default(),
+                )?;
                 start(id, &self.plan.config, network.clone(), Paced { log, pace }, machine).await?
             }
             LogKind::Wal => {

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use openconsensus::{
-    AppliedState, Config, Entries, Entry, HardState, Index, LogId, Membership, MembershipAt, Payload, Raft,
-    RaftLogStorage, RoleName, TokioRuntime, Tuning,
+    AppliedState, Config, Entries, Entry, HardState, Index, LogId, Membership, MembershipAt, Payload,
+    PostcardCodec, Raft, RaftLogStorage, RoleName, TokioRuntime, Tuning,
 };
 use openconsensus_bench::{Failure, Sample, Stopwatch, resident_bytes};
 use openconsensus_redb::{Identity, RedbLog};
@@ -98,7 +98,12 @@ pub(crate) async fn run(task: Restart) -> Result<Sample, Failure> {
 }
 
 fn open_redb(path: &Path) -> Result<RedbLog<Blob>, Failure> {
-    Ok(RedbLog::open(path, &Identity::new("scaling", 1))?)
+    Ok(RedbLog::open_with_codec(
+        path,
+        &Identity::new("scaling", 1),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )?)
 }
 
 /// Evicts the log from the page cache, then times `what`. Its result is kept alive until memory has been measured.

@@ -3,7 +3,7 @@
 use std::io;
 
 use futures::{TryStreamExt, stream};
-use openconsensus::{
+use openconsensus::{Sessions, 
     AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
 };
 
@@ -57,4 +57,6 @@ impl RaftStateMachine<Types> for Database {
             tables.snapshot = Some((applied, bytes));
         })
     }
+
+async fn sessions(&mut self) -> io::Result<Option<Sessions<Types>>> { Ok(None) }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use anyhow::Result;
 use heed::RwTxn;
-use openconsensus::{
+use openconsensus::{CommandGuard, 
     ByteForm, Entries, Entry, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage,
 };
 
@@ -66,6 +66,8 @@ impl RaftLogStorage<App> for Database {
             self.put(transaction, b"purged", &upto)
         })
     }
+
+fn command_guard(&self) -> Option<CommandGuard<App>> { None }
 }
 
 impl RaftLogReader<App> for Database {

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, future, stream};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Entries, FreeSpace, GroupId, Groups, HardState, Index, LogId,
-    LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta, TypeConfig,
-    snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, FreeSpace, GroupId, Groups, HardState, Index,
+    LogId, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+    TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -140,6 +140,10 @@ impl RaftLogStorage<App> for Log {
     fn free_space(&self) -> Option<FreeSpace> {
         surroundings().has_gauge.then(|| FreeSpace::new(FREE_BYTES))
     }
+
+    fn command_guard(&self) -> Option<CommandGuard<App>> {
+        None
+    }
 }
 
 /// Each clone needs a connection of its own.
@@ -239,6 +243,10 @@ impl RaftStateMachine<App> for State {
         sleep(costs().stream).await;
         self.replica(|replica| (replica.state, replica.snapshot) = (meta.applied_state(), Some(meta)));
         Ok(())
+    }
+
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<App>>> {
+        Ok(None)
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use openconsensus::{
+use openconsensus::{CommandGuard, 
     AnyError, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
     Raft, RaftNetwork, SnapshotStream, TokioRuntime,
 };
@@ -44,6 +44,8 @@ impl RaftNetwork<Types> for Direct {
     ) -> impl Future<Output = Result<InstallSnapshotResponse, NetworkError>> + Send + 'static {
         ready(Err(NetworkError::Unreachable(AnyError::error("this benchmark sends no snapshots"))))
     }
+
+fn command_guard(&self) -> Option<CommandGuard<Types>> { None }
 }
 
 /// All groups of a host add to one count.

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openconsensus::{
+use openconsensus::{CommandGuard, 
     ByteForm, ByteNetwork, ByteTransport, Config, Entries, EntryCodec, HardState, Index, LogId, LogState,
     MessagePackCodec, MessagePackOptions, PostcardCodec, Raft, RaftLogStorage, RoleName, TokioRuntime,
     TypeConfig,
@@ -186,6 +186,8 @@ impl<C: Types> RaftLogStorage<C> for Log<C> {
         let old = self.tail.purge(upto.index);
         self.forget(old).await
     }
+
+fn command_guard(&self) -> Option<CommandGuard<C>> { None }
 }
 
 fn encode<C: Types>(value: &impl ByteForm<C>) -> io::Result<Vec<u8>> {
