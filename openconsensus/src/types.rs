@@ -23,6 +23,7 @@ mod membership;
 mod session;
 
 mod entry;
+mod hard_state;
 
 mod commands;
 
@@ -33,7 +34,8 @@ pub(crate) use codec_error::LOST_ZONES;
 pub(crate) use collect::inserted;
 pub(crate) use commands::IntoIter;
 pub use commands::{Commands, Condition};
-pub use entry::{Entry, HardState, Payload};
+pub use entry::{Entry, Payload};
+pub use hard_state::HardState;
 pub(crate) use identity::mixed;
 pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
 pub use ids::{GroupId, Index, LogId, Term};

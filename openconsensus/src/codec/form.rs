@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes};
 use super::EntryCodec;
 use crate::types::{ClusterId, CodecError, Membership, MembershipFields, StoreId, TypeConfig};
 
+/// The first version of every kind.
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 const HEADER_BYTES: usize = CHECKSUM_BYTES + 2;
@@ -50,11 +51,20 @@ impl Kind {
         self,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
     ) -> Result<Vec<u8>, CodecError> {
-        let mut out = Vec::with_capacity(SMALL_VALUE_BYTES);
-        self.append(&mut out, put).map(|()| out)
+        self.encode_as(VERSION, put)
     }
 
-    /// The same at the end of `out`.
+    /// The same for a kind with several versions.
+    pub(crate) fn encode_as(
+        self,
+        version: u8,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+    ) -> Result<Vec<u8>, CodecError> {
+        let mut out = Vec::with_capacity(SMALL_VALUE_BYTES);
+        self.append_as(version, &mut out, |out| put(out).map(|()| 0)).map(|()| out)
+    }
+
+    /// As [`encode`](Self::encode), at the end of `out`.
     pub(crate) fn append(
         self,
         out: &mut Vec<u8>,
@@ -70,8 +80,17 @@ impl Kind {
         out: &mut Vec<u8>,
         put: impl FnOnce(&mut Vec<u8>) -> Result<usize, CodecError>,
     ) -> Result<(), CodecError> {
+        self.append_as(VERSION, out, put)
+    }
+
+    fn append_as(
+        self,
+        version: u8,
+        out: &mut Vec<u8>,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<usize, CodecError>,
+    ) -> Result<(), CodecError> {
         let start = out.len();
-        out.extend_from_slice(&[0, 0, 0, 0, VERSION, self as u8]);
+        out.extend_from_slice(&[0, 0, 0, 0, version, self as u8]);
         let inner_bytes = put(out)?;
         let (checksum, rest) = out[start..].split_at_mut(CHECKSUM_BYTES);
         let mut sum = crc32fast::Hasher::new();
@@ -88,26 +107,28 @@ impl Kind {
     }
 
     /// Checks the header, and decodes all remaining bytes with `take`.
-    pub(crate) fn decode<T>(
-        self,
-        bytes: Bytes,
-        take: fn(&mut Bytes) -> Result<T, CodecError>,
-    ) -> Result<T, Undecodable> {
+    pub(crate) fn decode<T>(self, bytes: Bytes, take: Take<T>) -> Result<T, Undecodable> {
+        self.decode_versions(bytes, &[take])
+    }
+
+    /// The same with a decoder for each version, from the first.
+    pub(crate) fn decode_versions<T>(self, bytes: Bytes, takes: &[Take<T>]) -> Result<T, Undecodable> {
         match bytes.split_first_chunk() {
             Some((sum, rest)) if u32::from_le_bytes(*sum) == crc32fast::hash(rest) => {
-                self.decode_intact(bytes, take)
+                self.take_all(bytes, takes)
             }
             _ => Err(Undecodable::Corrupt(self)),
         }
     }
 
-    /// The same for bytes that the checksum of an enclosing value has covered.
-    pub(crate) fn decode_intact<T>(
-        self,
-        mut bytes: Bytes,
-        take: fn(&mut Bytes) -> Result<T, CodecError>,
-    ) -> Result<T, Undecodable> {
-        self.take_header(&mut bytes)?;
+    /// As [`decode`](Self::decode), for bytes that the checksum of an enclosing value has covered.
+    pub(crate) fn decode_intact<T>(self, bytes: Bytes, take: Take<T>) -> Result<T, Undecodable> {
+        self.take_all(bytes, &[take])
+    }
+
+    fn take_all<T>(self, mut bytes: Bytes, takes: &[Take<T>]) -> Result<T, Undecodable> {
+        let version = self.take_header(&mut bytes, takes.len() as u8)?;
+        let take = takes[usize::from(version - VERSION)];
         let value = take(&mut bytes).map_err(|error| Undecodable::Unsupported(self, error.0))?;
         match bytes.len() {
             0 => Ok(value),
@@ -115,19 +136,26 @@ impl Kind {
         }
     }
 
-    fn take_header(self, bytes: &mut Bytes) -> Result<(), Undecodable> {
+    /// Returns the version, which is at most `newest`.
+    fn take_header(self, bytes: &mut Bytes, newest: u8) -> Result<u8, Undecodable> {
         if bytes.len() < HEADER_BYTES {
             return Err(Undecodable::Corrupt(self));
         }
         bytes.advance(CHECKSUM_BYTES);
-        let reason = match (bytes.get_u8(), bytes.get_u8()) {
-            (VERSION, kind) if kind == self as u8 => return Ok(()),
-            (VERSION, kind) => format!("the bytes hold another type (tag {kind}, not {})", self as u8),
-            (version, _) => format!("the byte form has version {version}, and this program reads {VERSION}"),
+        let (version, kind) = (bytes.get_u8(), bytes.get_u8());
+        let reason = if !(VERSION..=newest).contains(&version) {
+            format!("the byte form has version {version}, and this program reads {newest}")
+        } else if kind != self as u8 {
+            format!("the bytes hold another type (tag {kind}, not {})", self as u8)
+        } else {
+            return Ok(version);
         };
         Err(Undecodable::Unsupported(self, reason))
     }
 }
+
+/// Decodes the fields of a value.
+type Take<T> = fn(&mut Bytes) -> Result<T, CodecError>;
 
 /// Why bytes do not decode.
 #[derive(Debug, thiserror::Error)]

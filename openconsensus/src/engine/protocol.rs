@@ -32,7 +32,7 @@ use crate::config::ValidConfig;
 use crate::error::LeaderHint;
 use crate::message::{Body, Message, VoteKind};
 use crate::monitoring::metrics::{Counters, Stranger};
-use crate::types::{HardState, Index, Membership, StoreId, Term, TypeConfig};
+use crate::types::{ClusterId, HardState, Index, LogId, Membership, StoreId, Term, TypeConfig};
 
 use super::awaited_transfer::AwaitedTransfer;
 use super::clock::LogClock;
@@ -71,6 +71,14 @@ pub struct Engine<C: TypeConfig> {
     store: StoreId,
     term: Term,
     voted_for: Option<C::NodeId>,
+    /// See [`HardState::cluster`].
+    claimed_by: ClusterId,
+    /// See [`HardState::promise_ms`].
+    promise_ms: u64,
+    /// See [`HardState::contradicted_at`].
+    contradicted_at: Option<LogId>,
+    /// See [`HardState::diverged_at`].
+    diverged_at: Option<Index>,
     role: Role<C>,
     log: Log<C>,
     writes: Writes<C>,
@@ -140,7 +148,8 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
+    value: store, term, claimed_by, promise_ms, contradicted_at, diverged_at,
+        last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     deadline: pause_yields_at;
     part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
@@ -228,6 +237,10 @@ impl<C: TypeConfig> Engine<C> {
             store: recovered.hard_state.store,
             term: recovered.hard_state.term,
             voted_for: recovered.hard_state.voted_for,
+            claimed_by: recovered.hard_state.cluster,
+            promise_ms: recovered.hard_state.promise_ms,
+            contradicted_at: recovered.hard_state.contradicted_at,
+            diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
             log,
             clock: LogClock::new(now, recovered.time),
@@ -388,8 +401,9 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     pub(super) fn hard_state(&self) -> HardState<C> {
-        let (term, voted_for, store) = (self.term, self.voted_for, self.store);
-        HardState { term, voted_for, commit: self.log.committed(), store }
+        let Self { term, voted_for, store, claimed_by, promise_ms, contradicted_at, diverged_at, .. } = *self;
+        let (commit, cluster) = (self.log.committed(), claimed_by);
+        HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at }
     }
 
     fn on_timeout(&mut self, now: Instant) {

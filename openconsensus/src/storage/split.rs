@@ -45,7 +45,13 @@ impl<C: TypeConfig> AppliedState<C> {
         let Self { last_applied: at, membership: MembershipAt { log_id, membership }, .. } = self;
         let (leader, store) = (membership.first_leader()?, membership.store(id)?);
         let is_first = log.is_untouched_split() && log.purged == *at && log_id == at;
-        is_first.then_some(HardState { term: at.term + 1, voted_for: Some(leader), commit: at.index, store })
+        is_first.then_some(HardState {
+            term: at.term + 1,
+            voted_for: Some(leader),
+            commit: at.index,
+            store,
+            ..HardState::default()
+        })
     }
 }
 

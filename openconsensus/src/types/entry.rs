@@ -1,7 +1,6 @@
-//! Log entries and the hard state.
+//! Log entries.
 
-use super::identity::StoreId;
-use super::ids::{Index, LogId, Term};
+use super::ids::LogId;
 use super::log_time::{LogTime, Stamp};
 use super::membership::Membership;
 use super::session::SessionCommand;
@@ -113,33 +112,5 @@ impl<C: TypeConfig> Entry<C> {
             Payload::Membership(membership) => membership.size_bytes(),
         };
         Self::OVERHEAD_BYTES + payload
-    }
-}
-
-/// A node's persistent state other than its log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(
-    feature = "serde",
-    serde(bound(
-        serialize = "C::NodeId: serde::Serialize",
-        deserialize = "C::NodeId: serde::Deserialize<'de>"
-    ))
-)]
-pub struct HardState<C: TypeConfig> {
-    /// The latest term that this node has seen. Never decreases.
-    pub term: Term,
-    /// This node's vote in `term`. Changes only with the term, or from `None`.
-    pub voted_for: Option<C::NodeId>,
-    /// A lower bound on the commit index.
-    pub commit: Index,
-    /// A random id, generated when a node starts with an empty store. It changes only when the node learns that it has
-    /// lost data.
-    pub store: StoreId,
-}
-
-impl<C: TypeConfig> Default for HardState<C> {
-    fn default() -> Self {
-        Self { term: 0, voted_for: None, commit: 0, store: StoreId::NONE }
     }
 }

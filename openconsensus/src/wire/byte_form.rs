@@ -1,5 +1,6 @@
 //! `ByteForm`: the library's own types as bytes, for stores and transports.
 
+mod hard_state;
 mod tables;
 
 use std::io;
@@ -69,8 +70,6 @@ macro_rules! byte_forms {
 
 byte_forms! {
     LogId: LogId,
-    HardState: HardState<C>,
-    LogState: LogState<C>,
     Entry: Entry<C>,
     Entries: Entries<C>,
     Membership: Membership<C>,
@@ -82,3 +81,22 @@ byte_forms! {
     InstallSnapshot: InstallSnapshot<C>,
     InstallSnapshotResponse: InstallSnapshotResponse,
 }
+
+macro_rules! byte_forms_with_hard_state {
+    ($($kind:ident),*) => {$(
+        impl<C: TypeConfig> sealed::Sealed<C> for $kind<C> {}
+
+        impl<C: TypeConfig> ByteForm<C> for $kind<C> {
+            fn to_bytes<K: EntryCodec<C>>(&self) -> io::Result<Vec<u8>> {
+                let bytes = hard_state::encode::<C, K, Self>(Kind::$kind, self);
+                bytes.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
+            }
+
+            fn from_bytes<K: EntryCodec<C>>(bytes: impl Into<Bytes>) -> io::Result<Self> {
+                Ok(hard_state::decode::<C, K, Self>(Kind::$kind, bytes.into())?)
+            }
+        }
+    )*};
+}
+
+byte_forms_with_hard_state!(HardState, LogState);

@@ -81,8 +81,13 @@ impl<C: TypeConfig> OldLog<C> {
         let replay = &wal.replay;
         let voted_for = replay.vote.clone().map(|vote| K::decode_node_id(vote.into())).transpose();
         let voted_for = voted_for.map_err(CodecError::into_unsupported).at(path)?;
-        let hard_state =
-            HardState { term: replay.term, voted_for, commit: replay.commit(), store: StoreId::NONE };
+        let hard_state = HardState {
+            term: replay.term,
+            voted_for,
+            commit: replay.commit(),
+            store: StoreId::NONE,
+            ..HardState::default()
+        };
         let state = LogState { hard_state, purged: replay.purged, last: wal.last().at(path)? };
         Ok(Self {
             path: path.into(),

@@ -116,7 +116,13 @@ fn inspect_wal<C: SendConfig, K: EntryCodec<C>>(
     let found = verify_decodable::<C, K>(&disk)?;
     let groups = found.map(|found| found.groups).unwrap_or_default();
     let log = groups.first().map_or_else(LogState::default, |group| LogState {
-        hard_state: HardState { term: group.term, voted_for: None, commit: group.commit, store: group.store },
+        hard_state: HardState {
+            term: group.term,
+            voted_for: None,
+            commit: group.commit,
+            store: group.store,
+            ..HardState::default()
+        },
         purged: group.purged,
         last: group.last,
     });

@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use openconsensus::{
-    AppliedState, ApplyBatch, CodecError, CommandGuard, Entry, EntryCodec, HardState, Index, LogId, LogTime,
-    Membership, MembershipAt, Payload, SessionCommand, SessionRow, Sessions, Term,
+    AppliedState, ApplyBatch, ClusterId, CodecError, CommandGuard, Entry, EntryCodec, HardState, Index,
+    LogId, LogTime, Membership, MembershipAt, Payload, SessionCommand, SessionRow, Sessions, Term,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,6 +20,10 @@ pub const VERSION_POSTCARD: u32 = 3;
 pub const VERSION_NAMED_CODEC: u32 = 4;
 /// The name of the postcard codec.
 pub const POSTCARD: &str = "postcard/2";
+
+/// Version 1 of the hard state begins with the term. Later ones begin with this number, which no term reaches, and their version.
+const HARD_STATE_MARK: Term = Term::MAX;
+const HARD_STATE_VERSION: u8 = 2;
 
 /// The maximum size of the fields after an embedded value: a 64-bit and a 128-bit varint.
 const TAIL_BYTES_MAX: usize = 10 + 19;
@@ -74,9 +78,15 @@ impl<C: SendConfig> Codec<C> {
 
     /// Appends `state` as the last field of a record.
     pub fn encode_hard_state(&self, out: &mut Vec<u8>, state: &HardState<C>) -> io::Result<()> {
-        encode(out, &(state.term, state.voted_for.is_some()))?;
-        let tail = (state.commit, state.store);
-        match &state.voted_for {
+        let HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } =
+            *state;
+        if 1 < state.version() || term == HARD_STATE_MARK {
+            encode(out, &(HARD_STATE_MARK, HARD_STATE_VERSION))?;
+            encode(out, &(cluster, promise_ms, contradicted_at, diverged_at))?;
+        }
+        encode(out, &(term, voted_for.is_some()))?;
+        let tail = (commit, store);
+        match &voted_for {
             Some(id) => self.embed(out, |out| self.node_id.encode(out, id), &tail),
             None => encode(out, &tail),
         }
@@ -84,12 +94,22 @@ impl<C: SendConfig> Codec<C> {
 
     /// The inverse of [`encode_hard_state`](Self::encode_hard_state).
     pub fn decode_hard_state(&self, mut bytes: &[u8]) -> io::Result<HardState<C>> {
-        let (term, has_voted) = take(&mut bytes)?;
-        let (voted_for, (commit, store)) = match has_voted {
+        let (mut term, mut later): (Term, _) = (take(&mut bytes)?, (ClusterId::NONE, 0, None, None));
+        if term == HARD_STATE_MARK {
+            let version: u8 = take(&mut bytes)?;
+            if version != HARD_STATE_VERSION {
+                return Err(unsupported(format!(
+                    "its hard state has version {version}, but this program knows up to {HARD_STATE_VERSION}"
+                )));
+            }
+            (later, term) = take(&mut bytes)?;
+        }
+        let (cluster, promise_ms, contradicted_at, diverged_at) = later;
+        let (voted_for, (commit, store)) = match take(&mut bytes)? {
             true => self.extract(bytes, |id| self.node_id.decode(id).map(Some))?,
             false => (None, decode(bytes)?),
         };
-        Ok(HardState { term, voted_for, commit, store })
+        Ok(HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at })
     }
 
     /// Appends a value in this codec, and then `tail`, which ends the record. Except in postcard, the value has a length prefix.
@@ -229,7 +249,8 @@ pub(crate) mod tests {
         for voted_for in numbers.map(Some).into_iter().chain([None]) {
             for commit in numbers {
                 for store in [0, 128, u128::MAX].map(openconsensus::StoreId::new) {
-                    let state = HardState::<Kv> { term: 300, voted_for, commit, store };
+                    let state =
+                        HardState::<Kv> { term: 300, voted_for, commit, store, ..HardState::default() };
                     let mut bytes = Vec::new();
                     postcard().encode_hard_state(&mut bytes, &state).unwrap();
                     assert_eq!(bytes, postcard::to_stdvec(&state).unwrap());
@@ -237,6 +258,26 @@ pub(crate) mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn hard_state_of_version_2_matches_format() {
+        let state = HardState::<Kv> {
+            term: 3,
+            voted_for: Some(4),
+            commit: 5,
+            store: openconsensus::StoreId::new(6),
+            cluster: ClusterId::new(7),
+            promise_ms: 8,
+            contradicted_at: Some(LogId::new(9, 10)),
+            diverged_at: Some(11),
+        };
+        let mut bytes = Vec::new();
+        postcard().encode_hard_state(&mut bytes, &state).unwrap();
+        assert_eq!(bytes, [&[0xff; 9][..], &[1, 2, 7, 8, 1, 9, 10, 1, 11, 3, 1, 4, 5, 6]].concat());
+        assert_eq!(postcard().decode_hard_state(&bytes).unwrap(), state);
+        bytes[10] = 3;
+        assert_eq!(postcard().decode_hard_state(&bytes).unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 
     fn entry() -> Entry<Kv> {

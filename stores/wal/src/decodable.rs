@@ -6,7 +6,7 @@ use openconsensus::{CodecError, Entries, EntryCodec, HardState, LogState, StoreI
 use openconsensus_store_common::{About, OpenError};
 
 use crate::disk::Disk;
-use crate::frame::GroupMeta;
+use crate::frame::{GroupMeta, LaterFields};
 use crate::reader::{Records, read_run};
 use crate::scan::{BLOCK_BYTES, Scan, open_file};
 
@@ -15,7 +15,11 @@ pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(meta: GroupMeta) -> Res
     let GroupMeta { purged, last, commit_hint, hard_state } = meta;
     let voted_for = hard_state.vote.map(|vote| K::decode_node_id(vote.into())).transpose()?;
     let (commit, store) = (hard_state.commit.max(commit_hint), StoreId::new(hard_state.store));
-    Ok(LogState { hard_state: HardState { term: hard_state.term, voted_for, commit, store }, purged, last })
+    let (term, later) = (hard_state.term, hard_state.later.as_deref().copied().unwrap_or_default());
+    let LaterFields { cluster, promise_ms, contradicted_at, diverged_at } = later;
+    let hard_state =
+        HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at };
+    Ok(LogState { hard_state, purged, last })
 }
 
 /// The state of `group` in the scanned log in `dir`.

@@ -1,6 +1,6 @@
 //! Frame encoding, as specified in `FORMAT.md`. A segment is a header followed by frames.
 
-use openconsensus::{Index, LogId, Term};
+use openconsensus::{ClusterId, Index, LogId, Term};
 
 /// The size of a frame header.
 pub(crate) const FRAME_HEADER_BYTES: usize = 40;
@@ -156,28 +156,77 @@ pub(crate) struct RawHardState {
     pub(crate) commit: Index,
     pub(crate) vote: Option<Vec<u8>>,
     pub(crate) store: u128,
+    /// `None` in version 1 of the hard state.
+    pub(crate) later: Option<Box<LaterFields>>,
 }
+
+/// The fields that version 2 of the hard state adds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LaterFields {
+    pub(crate) cluster: ClusterId,
+    pub(crate) promise_ms: u64,
+    pub(crate) contradicted_at: Option<LogId>,
+    pub(crate) diverged_at: Option<Index>,
+}
+
+/// The upper half of the word that says whether there is a vote. It is 0 in version 1.
+const HARD_STATE_VERSION: u32 = 2;
 
 impl RawHardState {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let version = if self.later.is_some() { HARD_STATE_VERSION } else { 0 };
         out.extend(self.term.to_le_bytes());
         out.extend(self.commit.to_le_bytes());
-        out.extend(u32::from(self.vote.is_some()).to_le_bytes());
+        out.extend((version << 16 | u32::from(self.vote.is_some())).to_le_bytes());
         out.extend((self.vote.as_ref().map_or(0, Vec::len) as u32).to_le_bytes());
         out.extend(self.vote.as_deref().unwrap_or_default());
         out.extend(self.store.to_le_bytes());
+        if let Some(later) = &self.later {
+            later.encode(out);
+        }
     }
 
     fn take(from: &mut Decoder<'_>) -> Option<Self> {
         let (term, commit) = (from.read_u64()?, from.read_u64()?);
-        let (has_vote, length) = (from.read_u32()?, from.read_u32()?);
-        let vote = from.bytes(length as usize)?;
-        let store = u128::from_le_bytes(*from.bytes(16)?.first_chunk()?);
-        match has_vote {
-            0 if vote.is_empty() => Some(Self { term, commit, vote: None, store }),
-            1 => Some(Self { term, commit, vote: Some(vote.to_vec()), store }),
-            _ => None,
-        }
+        let (word, length) = (from.read_u32()?, from.read_u32()?);
+        let (vote, store) = (from.bytes(length as usize)?, from.read_u128()?);
+        let vote = if_present(word & 0xffff, vote.to_vec())?;
+        let later = match word >> 16 {
+            0 => None,
+            HARD_STATE_VERSION => Some(Box::new(LaterFields::take(from)?)),
+            _ => return None,
+        };
+        Some(Self { term, commit, vote, store, later })
+    }
+}
+
+impl LaterFields {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Self { cluster, promise_ms, contradicted_at, diverged_at } = *self;
+        out.extend(cluster.bits().to_le_bytes());
+        out.extend(promise_ms.to_le_bytes());
+        out.extend(u32::from(contradicted_at.is_some()).to_le_bytes());
+        out.extend(purge_body(contradicted_at.unwrap_or_default()));
+        out.extend(u32::from(diverged_at.is_some()).to_le_bytes());
+        out.extend(diverged_at.unwrap_or_default().to_le_bytes());
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Option<Self> {
+        Some(Self {
+            cluster: ClusterId::new(from.read_u128()?),
+            promise_ms: from.read_u64()?,
+            contradicted_at: if_present(from.read_u32()?, from.log_id()?)?,
+            diverged_at: if_present(from.read_u32()?, from.read_u64()?)?,
+        })
+    }
+}
+
+/// Decodes an optional value. Returns `None` unless `flag` is 1, or both are zero.
+fn if_present<T: Default + PartialEq>(flag: u32, value: T) -> Option<Option<T>> {
+    match flag {
+        0 if value == T::default() => Some(None),
+        1 => Some(Some(value)),
+        _ => None,
     }
 }
 
@@ -295,6 +344,10 @@ impl<'a> Decoder<'a> {
         Some(front)
     }
 
+    fn read_u128(&mut self) -> Option<u128> {
+        Some(u128::from_le_bytes(*self.bytes(16)?.first_chunk()?))
+    }
+
     fn read_u64(&mut self) -> Option<u64> {
         Some(u64::from_le_bytes(self.bytes(8)?.try_into().expect("eight bytes")))
     }
@@ -330,7 +383,8 @@ mod tests {
 
     #[test]
     fn frames_match_the_spec_and_round_trip() {
-        let hard_state = |vote: Option<Vec<u8>>| RawHardState { term: 4, commit: 5, vote, store: 6 };
+        let hard_state =
+            |vote: Option<Vec<u8>>| RawHardState { term: 4, commit: 5, vote, store: 6, later: None };
         let hard_body = |vote: &[u8], has: u8| {
             let mut body = vec![4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, has, 0, 0, 0];
             body.extend([vote.len() as u8, 0, 0, 0]);
@@ -358,7 +412,20 @@ mod tests {
         let entries_expected =
             [&[2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0], &b"records"[..]];
         let groups = [(3, meta)];
+        let later = LaterFields {
+            cluster: ClusterId::new(7),
+            promise_ms: 8,
+            contradicted_at: Some(LogId::new(9, 10)),
+            diverged_at: Some(11),
+        };
+        let second = RawHardState { later: Some(Box::new(later)), ..hard_state(Some(vec![3])) };
+        let mut second_body = hard_body(&[3], 1);
+        second_body[18] = 2;
+        for (number, bytes) in [(7, 16), (8, 8), (1, 4), (9, 8), (10, 8), (1, 4), (11, 8)] {
+            second_body.extend(&u128::to_le_bytes(number)[..bytes]);
+        }
         let cases = [
+            (Kind::HardState, encode(&second), second_body, FrameBody::HardState(second)),
             (
                 Kind::Begin,
                 begin_body(4096, &groups),

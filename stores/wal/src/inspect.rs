@@ -69,8 +69,12 @@ pub struct GroupContent {
 
 impl GroupContent {
     fn new(group: u64, meta: GroupMeta) -> Self {
-        let GroupMeta { purged, last, commit_hint, hard_state: RawHardState { term, commit, vote, store } } =
-            meta;
+        let GroupMeta {
+            purged,
+            last,
+            commit_hint,
+            hard_state: RawHardState { term, commit, vote, store, .. },
+        } = meta;
         let (commit, store) = (commit.max(commit_hint), StoreId::new(store));
         Self { group, purged, last, term, vote, commit, store }
     }
@@ -283,7 +287,7 @@ impl<'a> Content<'a> {
                 let groups = groups.into_iter().map(|(id, meta)| GroupContent::new(id, meta));
                 Self::Begin { previous_end, groups: groups.collect() }
             }
-            FrameBody::HardState(RawHardState { term, commit, vote, store }) => {
+            FrameBody::HardState(RawHardState { term, commit, vote, store, .. }) => {
                 Self::HardState { term, vote, commit, store: StoreId::new(store) }
             }
             FrameBody::Entries { first, commit, count, records, is_moved } => {

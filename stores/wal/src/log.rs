@@ -14,7 +14,7 @@ use openconsensus_store_common::{Identity, OpenError};
 
 use crate::decodable;
 use crate::disk::Disk;
-use crate::frame::RawHardState;
+use crate::frame::{LaterFields, RawHardState};
 use crate::host::{GroupHandle, HostLog, ONLY_GROUP};
 use crate::open::OpenReport;
 use crate::options::WalOptions;
@@ -153,14 +153,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
     }
 
     fn save_hard_state(&mut self, state: HardState<C>) -> impl Future<Output = io::Result<()>> + MaybeSend {
+        let HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } =
+            state;
         let mut vote = None;
-        if let Some(id) = &state.voted_for
+        if let Some(id) = &voted_for
             && let Err(error) = K::encode_node_id(id, vote.insert(Vec::new()))
         {
             return Either::Left(invalid_input(error));
         }
-        let hard_state =
-            RawHardState { term: state.term, commit: state.commit, vote, store: state.store.bits() };
+        let later = LaterFields { cluster, promise_ms, contradicted_at, diverged_at };
+        let later = (1 < state.version()).then(|| Box::new(later));
+        let hard_state = RawHardState { term, commit, vote, store: store.bits(), later };
         Either::Right(self.handle.call(Call::HardState(hard_state)))
     }
 

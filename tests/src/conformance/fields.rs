@@ -155,6 +155,10 @@ structs! {
         voted_for: "a restarted node votes for a second candidate, and two leaders are elected",
         commit: "a restarted node misjudges which entries are committed",
         store: "a restarted node is rejected, or votes although it has lost data, and acknowledged writes are lost",
+        cluster: "a node that restarts while it joins mixes the data of two clusters",
+        promise_ms: "a restarted node helps elect a leader while another holds a lease, and reads return stale data",
+        contradicted_at: "a restarted node serves a history that its cluster has contradicted",
+        diverged_at: "a restarted replica serves a state that is known to differ",
     }
     LogState<C> where C: TypeConfig {
         hard_state,

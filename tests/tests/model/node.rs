@@ -243,7 +243,9 @@ impl Node {
 }
 
 fn hash_hard_state(hard_state: &HardState<Test>, to: &mut Fingerprint<'_, Test>) {
-    let HardState { term, voted_for, commit, store } = hard_state;
+    let HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } =
+        hard_state;
+    to.value((cluster, promise_ms, contradicted_at, diverged_at));
     to.value((term, commit, store));
     to.node(voted_for);
 }

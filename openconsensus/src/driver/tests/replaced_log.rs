@@ -29,7 +29,13 @@ impl Node {
 
     /// Returns the foreign hard state.
     fn replace_log(&self, range: Range<Index>) -> HardState<U64> {
-        let foreign = HardState { term: TERM, voted_for: Some(2), commit: 0, store: StoreId::new(77) };
+        let foreign = HardState {
+            term: TERM,
+            voted_for: Some(2),
+            commit: 0,
+            store: StoreId::new(77),
+            ..HardState::default()
+        };
         self.log.with(|state| {
             state.entries.clear();
             state.hard_state = foreign;

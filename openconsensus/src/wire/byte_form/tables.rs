@@ -17,8 +17,8 @@ use crate::message::{
 use crate::storage::{AppliedState, LogState};
 use crate::types::compare::StateDigest;
 use crate::types::{
-    CodecError, Condition, HardState, Introduction, LogId, LogTime, MembershipAt, MembershipChange,
-    Recipient, TypeConfig,
+    CodecError, Condition, Introduction, LogId, LogTime, MembershipAt, MembershipChange, Recipient,
+    TypeConfig,
 };
 
 /// Implements [`Field`] for enums. A missing variant or field does not compile.
@@ -52,7 +52,6 @@ macro_rules! enums {
 
 structs! {
     LogId { term, index }
-    HardState<C> { term, voted_for, commit, store }
     LogState<C> { hard_state, purged, last }
     MembershipAt<C> { log_id, membership }
     AppliedState<C> { last_applied, time, membership }

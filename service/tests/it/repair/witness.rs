@@ -70,7 +70,15 @@ impl Stored {
         let (entries, store) = (self.entries(), self.store(id));
         let term = entries.last().unwrap().term;
         log.load().await.unwrap();
-        log.save_hard_state(HardState { term, voted_for: Some(id), commit: 0, store }).await.unwrap();
+        log.save_hard_state(HardState {
+            term,
+            voted_for: Some(id),
+            commit: 0,
+            store,
+            ..HardState::default()
+        })
+        .await
+        .unwrap();
         log.append(entries.clone(), self.commit).await.unwrap();
         if 0 < self.purged {
             state

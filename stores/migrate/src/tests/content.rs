@@ -62,7 +62,7 @@ fn term_vote_commit_index_and_log_bounds_are_preserved() {
         let dir = golden(name);
         migrate(&dir).unwrap();
         let LogState { hard_state, purged, last } = *open_wal(dir.path().join("log"), node).opened_state();
-        let HardState { term, voted_for, commit, store } = hard_state;
+        let HardState { term, voted_for, commit, store, .. } = hard_state;
         let found = json!({ "group": 0, "term": term, "vote": voted_for, "commit": commit, "purged": purged, "last": last });
         assert_eq!(found, inspected(name)["groups"][0], "{name}");
         assert_eq!(store, store_id(CLUSTER, node));

@@ -16,7 +16,8 @@ const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("openconse
 pub(crate) fn state<C: StoredConfig>(database: &Database) -> io::Result<LogState<C>> {
     let (term, voted_for, commit): (Term, _, Index) = database.required("hard_state")?;
     let (hint, purged, last) = database.required("cursors")?;
-    let hard_state = HardState { term, voted_for, commit: commit.max(hint), store: StoreId::NONE };
+    let hard_state =
+        HardState { term, voted_for, commit: commit.max(hint), store: StoreId::NONE, ..HardState::default() };
     Ok(LogState { hard_state, purged, last })
 }
 

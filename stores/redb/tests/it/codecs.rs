@@ -71,7 +71,13 @@ fn assert_everything_survives<L: RaftLogStorage<Echo>>(
     let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (mut log, mut state) = open(dir.path());
     assert!(log.command_guard().is_some());
-    let hard_state = HardState { term: 1, voted_for: Some(300), commit: 0, store: StoreId::new(u128::MAX) };
+    let hard_state = HardState {
+        term: 1,
+        voted_for: Some(300),
+        commit: 0,
+        store: StoreId::new(u128::MAX),
+        ..HardState::default()
+    };
     block_on(log.save_hard_state(hard_state)).unwrap();
     block_on(log.append(entries(), 0)).unwrap();
     let batch = ApplyBatch::in_sessions(&AppliedState::default(), entries(), &mut Sessions::default());

@@ -51,6 +51,7 @@ fn log_matches_the_spec() {
         voted_for: Some(2),
         commit: 1,
         store: StoreId::new(7),
+        ..HardState::default()
     }))
     .unwrap();
     append(&mut log, entries(299, 1..2));
@@ -136,7 +137,13 @@ fn stores_with_a_named_codec_match_the_spec() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut state) =
         StoresBuilder::with_codec(&dir, &identity(), MessagePackCodec).open_in_redb(KvApplication).unwrap();
-    let hard_state = HardState { term: 3, voted_for: Some(200), commit: 1, store: StoreId::new(7) };
+    let hard_state = HardState {
+        term: 3,
+        voted_for: Some(200),
+        commit: 1,
+        store: StoreId::new(7),
+        ..HardState::default()
+    };
     block_on(log.save_hard_state(hard_state)).unwrap();
     let entry = membership_entry(LogId::new(3, 1));
     let mut applied = vec![3, 1, 0, 3, 1];

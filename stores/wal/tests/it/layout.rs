@@ -107,6 +107,7 @@ fn log_matches_the_spec() {
         voted_for: Some(1),
         commit: 0,
         store: StoreId::new(7),
+        ..HardState::default()
     }))
     .unwrap();
     let blank = Entry::new(LogId::new(2, 1), Payload::Blank);

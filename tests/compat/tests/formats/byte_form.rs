@@ -90,7 +90,13 @@ fn json<T: serde::Serialize>(value: &T) -> String {
 #[test]
 fn stored_values_and_snapshot_headers_are_unchanged() {
     let (purged, last) = (LogId::new(2, 5), LogId::new(u64::MAX, u64::MAX - 1));
-    let hard_state = HardState { term: 3, voted_for: Some(0), commit: 6, store: StoreId::new(1 << 90) };
+    let hard_state = HardState {
+        term: 3,
+        voted_for: Some(0),
+        commit: 6,
+        store: StoreId::new(1 << 90),
+        ..HardState::default()
+    };
     let at = MembershipAt { log_id: purged, membership: membership() };
     let meta = SnapshotMeta { last, time: LogTime::from_millis(1234), membership: at, size_bytes: Some(0) };
     let part = SnapshotPart { transfer: 8, start: 1 << 40, is_question: true };

@@ -5,6 +5,7 @@ mod byte_form;
 mod byte_transport;
 mod compare;
 mod file_snapshots;
+mod hard_state;
 mod messages;
 mod msgpack;
 mod placement;

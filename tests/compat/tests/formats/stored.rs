@@ -94,7 +94,13 @@ fn postcard_entries_responses_and_states_are_unchanged() {
         Response::Long { set: true, bytes: 65 },
     ];
     check_postcard("ab677ea/postcard-2-responses.hex", &responses);
-    let hard_state = HardState::<Kv> { term: 3, voted_for: Some(2), commit: 6, store: StoreId::new(1 << 90) };
+    let hard_state = HardState::<Kv> {
+        term: 3,
+        voted_for: Some(2),
+        commit: 6,
+        store: StoreId::new(1 << 90),
+        ..HardState::default()
+    };
     check_postcard("ab677ea/postcard-2-states.hex", &[(hard_state, batch().applied_state().clone())]);
 }
 

@@ -93,7 +93,13 @@ async fn assert_state(machine: &mut impl Machine, term: u64) {
 }
 
 fn hard_state(term: u64) -> HardState<Bank> {
-    HardState { term, voted_for: Some(2), commit: last_of(term - 1).index, store: StoreId::new(1 << 90) }
+    HardState {
+        term,
+        voted_for: Some(2),
+        commit: last_of(term - 1).index,
+        store: StoreId::new(1 << 90),
+        ..HardState::default()
+    }
 }
 
 /// Each term leaves this entry, and the next one truncates it.

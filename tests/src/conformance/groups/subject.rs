@@ -107,8 +107,13 @@ impl<'a, C: TypeConfig, F: GroupsFactory<C>> Subject<'a, C, F> {
         let id = self.factory.node_id(number);
         let (mut log, mut machine) = self.create(group, id).await?;
         let (purged, last) = (LogId::new(number, number), LogId::new(number, ENTRIES - number));
-        let hard_state =
-            HardState { term: number, voted_for: Some(id), commit: 0, store: StoreId::new(number.into()) };
+        let hard_state = HardState {
+            term: number,
+            voted_for: Some(id),
+            commit: 0,
+            store: StoreId::new(number.into()),
+            ..HardState::default()
+        };
         let writing = async {
             let mut sessions = machine.sessions().await?;
             let appended = entries(self.factory, number, sessions.is_some());

@@ -52,7 +52,16 @@ impl Workload {
                 let voted_for = if term == before.term { before.voted_for.or(vote) } else { vote };
                 let commit = random.u64(before.commit..=before.commit.max(last.index.min(committed + 3)));
                 let store = StoreId::new(u128::MAX / 3 + u128::from(term));
-                Write::HardState(HardState { term, voted_for, commit, store })
+                let (promise_ms, diverged_at) = (term % 3 * 150, (term % 4 == 1).then_some(commit));
+                Write::HardState(HardState {
+                    term,
+                    voted_for,
+                    commit,
+                    store,
+                    promise_ms,
+                    diverged_at,
+                    ..before
+                })
             }
         }
     }

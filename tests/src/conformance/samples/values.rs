@@ -223,7 +223,25 @@ pub(in crate::conformance) fn hard_states<C: TypeConfig>(samples: &impl Samples<
         (high + 1, None, high, StoreId::new(7)),
         (NUMBER_MAX, Some(samples.node_id(1)), NUMBER_MAX, StoreId::new(u128::MAX)),
     ];
-    states.map(|(term, voted_for, commit, store)| HardState { term, voted_for, commit, store }).into()
+    let none = HardState::default();
+    let mut states: Vec<_> = states
+        .map(|(term, voted_for, commit, store)| HardState { term, voted_for, commit, store, ..none })
+        .into();
+    // The other fields are set one by one, changed, and cleared, all in term 3.
+    let (plain, cluster) = (states[6], values.cluster());
+    let claimed = HardState { cluster, ..plain };
+    let promised = HardState { promise_ms: 150, ..claimed };
+    let contradicted = HardState { contradicted_at: Some(LogId::new(4, 9)), ..promised };
+    let diverged = HardState { diverged_at: Some(0), ..contradicted };
+    let extreme = HardState {
+        cluster: ClusterId::new(u128::MAX),
+        promise_ms: NUMBER_MAX,
+        contradicted_at: Some(LogId::new(high, NUMBER_MAX)),
+        diverged_at: Some(NUMBER_MAX),
+        ..plain
+    };
+    states.splice(7..7, [claimed, promised, contradicted, diverged, extreme, plain]);
+    states
 }
 
 /// The metadata of successive snapshots: one after each boundary, with memberships of every shape.

@@ -139,8 +139,8 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
     let mut all = Vec::new();
     if values.contains(&Value::Null) {
         all.extend([Constant(Value::Null), NotCleared]);
-        // No node sends a route to itself, a quorum of zero zones or an empty reason.
-        all.extend((!is(&["between", "zones", "reason"])).then_some(ZeroIsAbsent));
+        // No node sends a route to itself, a quorum of zero zones or an empty reason, and no entry has the index 0.
+        all.extend((!is(&["between", "zones", "reason", "contradicted_at"])).then_some(ZeroIsAbsent));
     }
     let variants: BTreeMap<_, _> =
         values.iter().rev().filter_map(|value| Some((variant(value)?, value))).collect();

@@ -63,7 +63,7 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
         store = first.store(ME).unwrap_or_default();
         log[0].payload = Payload::Membership(first);
     }
-    let disk = Disk::new(HardState { term, voted_for: None, commit: 1, store }, log);
+    let disk = Disk::new(HardState { term, voted_for: None, commit: 1, store, ..HardState::default() }, log);
     let applied = AppliedState::default();
     let recovered = disk.recover(ME, 7, applied.clone(), LogId::ZERO);
     let config = config.validate().expect("the configuration is valid");

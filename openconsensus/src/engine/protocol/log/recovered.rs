@@ -80,7 +80,7 @@ impl<C: TypeConfig> Recovered<C> {
     /// let entry = |term, index| Entry::new(LogId::new(term, index), Payload::Command(7));
     /// let log: Entries<App> = vec![entry(1, 1), entry(2, 2), entry(2, 3)].into();
     /// # let store = StoreId::new(fastrand::u128(..));
-    /// let hard_state = HardState { term: 2, voted_for: Some(1), commit: 1, store };
+    /// let hard_state = HardState { term: 2, voted_for: Some(1), commit: 1, store, ..HardState::default() };
     /// let seed = fastrand::u64(..);
     /// let found = Recovered { hard_state, ..Recovered::empty(1, seed) }.with_log(LogId::ZERO, &log);
     /// let engine = Engine::new(ValidConfig::default(), found, std::time::Instant::now()).unwrap();

@@ -109,7 +109,7 @@ impl<C: TypeConfig> Writes<C> {
         self.held.shrink_to_fit();
     }
 
-    /// Records that the term or vote has changed.
+    /// Records that the hard state has changed, other than in its commit index.
     pub(in crate::engine::protocol) fn stage_hard_state(&mut self) {
         self.staged.hard_state = true;
         self.hard_state_in = self.next;
@@ -127,7 +127,7 @@ impl<C: TypeConfig> Writes<C> {
         self.staged.purge = Some(upto);
     }
 
-    /// The write that makes the current term and vote durable.
+    /// The write that makes the current hard state durable.
     pub(in crate::engine) fn of_hard_state(&self) -> WriteId {
         self.hard_state_in
     }

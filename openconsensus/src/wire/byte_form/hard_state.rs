@@ -1,0 +1,84 @@
+//! The two versions of the byte forms that contain a hard state. Version 2 is version 1, followed by the hard state's later fields.
+
+use bytes::Bytes;
+
+use crate::codec::EntryCodec;
+use crate::codec::form::{Field, Kind, Undecodable};
+use crate::storage::LogState;
+use crate::types::{CodecError, HardState, TypeConfig};
+
+/// A value that contains a hard state. As a [`Field`], it has the fields of version 1.
+pub(super) trait WithHardState<C: TypeConfig>: Clone {
+    fn hard_state(&mut self) -> &mut HardState<C>;
+}
+
+impl<C: TypeConfig> WithHardState<C> for HardState<C> {
+    fn hard_state(&mut self) -> &mut Self {
+        self
+    }
+}
+
+impl<C: TypeConfig> WithHardState<C> for LogState<C> {
+    fn hard_state(&mut self) -> &mut HardState<C> {
+        &mut self.hard_state
+    }
+}
+
+impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for HardState<C> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Field::<C, K, _>::put(&((self.term, self.voted_for), (self.commit, self.store)), out)
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let mut state = Self::default();
+        state.term = Field::<C, K, _>::take(bytes)?;
+        state.voted_for = Field::<C, K, _>::take(bytes)?;
+        state.commit = Field::<C, K, _>::take(bytes)?;
+        state.store = Field::<C, K, _>::take(bytes)?;
+        Ok(state)
+    }
+}
+
+pub(super) fn encode<C, K, T>(kind: Kind, value: &T) -> Result<Vec<u8>, CodecError>
+where
+    C: TypeConfig,
+    K: EntryCodec<C>,
+    T: WithHardState<C> + Field<C, K>,
+{
+    let state = *value.clone().hard_state();
+    let HardState {
+        term: _,
+        voted_for: _,
+        commit: _,
+        store: _,
+        cluster,
+        promise_ms,
+        contradicted_at,
+        diverged_at,
+    } = state;
+    kind.encode_as(state.version(), |out| {
+        value.put(out)?;
+        if state.version() == 1 {
+            return Ok(());
+        }
+        Field::<C, K, _>::put(&((cluster, promise_ms), (contradicted_at, diverged_at)), out)
+    })
+}
+
+pub(super) fn decode<C, K, T>(kind: Kind, bytes: Bytes) -> Result<T, Undecodable>
+where
+    C: TypeConfig,
+    K: EntryCodec<C>,
+    T: WithHardState<C> + Field<C, K>,
+{
+    let second = |bytes: &mut Bytes| {
+        let mut value = T::take(bytes)?;
+        let state = value.hard_state();
+        state.cluster = Field::<C, K, _>::take(bytes)?;
+        state.promise_ms = Field::<C, K, _>::take(bytes)?;
+        state.contradicted_at = Field::<C, K, _>::take(bytes)?;
+        state.diverged_at = Field::<C, K, _>::take(bytes)?;
+        Ok(value)
+    };
+    kind.decode_versions(bytes, &[T::take, second])
+}

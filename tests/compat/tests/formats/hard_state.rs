@@ -1,0 +1,102 @@
+//! Both versions of the hard state, in the byte form and with serde.
+
+use std::io::ErrorKind;
+
+use openconsensus::{
+    ByteForm, ClusterId, HardState, LogId, LogState, MessagePackCodec, PostcardCodec, StoreId,
+};
+use openconsensus_memstore::kv::Kv;
+use serde::Serialize;
+
+use crate::check;
+use crate::stored::check_postcard;
+
+fn first() -> HardState<Kv> {
+    HardState { term: 3, voted_for: Some(2), commit: 6, store: StoreId::new(1 << 90), ..HardState::default() }
+}
+
+/// Each later field alone, and all of them.
+fn second() -> [HardState<Kv>; 5] {
+    let (cluster, contradicted_at) = (ClusterId::new(1 << 100), Some(LogId::new(4, 9)));
+    [
+        HardState { cluster, ..first() },
+        HardState { promise_ms: 150, ..first() },
+        HardState { contradicted_at, ..first() },
+        HardState { diverged_at: Some(0), ..first() },
+        HardState {
+            voted_for: None,
+            cluster,
+            promise_ms: 150,
+            contradicted_at,
+            diverged_at: Some(5),
+            ..first()
+        },
+    ]
+}
+
+fn log_states() -> [LogState<Kv>; 5] {
+    second().map(|hard_state| LogState { hard_state, purged: LogId::new(2, 5), last: LogId::new(3, 7) })
+}
+
+fn check_byte_form<T: ByteForm<Kv> + std::fmt::Debug>(name: &str, values: &[T]) {
+    let encode = |value: &T| value.to_bytes::<PostcardCodec>().unwrap();
+    check(name, values, encode, |bytes| T::from_bytes::<PostcardCodec>(bytes).unwrap());
+    assert!(values.iter().all(|value| encode(value)[4] == 2));
+}
+
+fn message_pack(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    MessagePackCodec::encode(value, &mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn version_2_is_unchanged() {
+    check_byte_form("hard-state-2/byte-form.hex", &second());
+    check_byte_form("hard-state-2/byte-form-log-state.hex", &log_states());
+    check_postcard("hard-state-2/postcard.hex", &second());
+    check("hard-state-2/msgpack.hex", &second(), message_pack, |bytes| {
+        MessagePackCodec::decode(&bytes).unwrap()
+    });
+    let json = |state: &HardState<Kv>| serde_json::to_vec(state).unwrap();
+    check("hard-state-2/json.hex", &second(), json, |bytes| serde_json::from_slice(&bytes).unwrap());
+}
+
+#[test]
+fn version_1_opens_with_field_names_and_without() {
+    #[derive(Serialize)]
+    struct Released {
+        term: u64,
+        voted_for: Option<u64>,
+        commit: u64,
+        store: StoreId,
+    }
+
+    let store = first().store;
+    let (named, positional) =
+        (Released { term: 3, voted_for: Some(2), commit: 6, store }, (3, Some(2), 6, store));
+    for json in [serde_json::to_string(&named), serde_json::to_string(&positional)] {
+        assert_eq!(serde_json::from_str::<HardState<Kv>>(&json.unwrap()).unwrap(), first());
+    }
+    assert_eq!(MessagePackCodec::decode::<HardState<Kv>>(&message_pack(&named)).unwrap(), first());
+
+    // In postcard, the fields of the next value follow without a delimiter.
+    let mut bytes = Vec::new();
+    PostcardCodec::encode(&(&named, second()[4], &named, 7_u64), &mut bytes).unwrap();
+    assert_eq!(
+        PostcardCodec::decode::<(_, _, _, u64)>(&bytes).ok(),
+        Some((first(), second()[4], first(), 7))
+    );
+}
+
+#[test]
+fn a_later_version_is_rejected() {
+    let mut bytes = Vec::new();
+    PostcardCodec::encode(&second()[4], &mut bytes).unwrap();
+    bytes[10] += 1;
+    assert!(PostcardCodec::decode::<HardState<Kv>>(&bytes).is_err());
+
+    let bytes = second()[4].to_bytes::<PostcardCodec>().unwrap();
+    let error = <LogId as ByteForm<Kv>>::from_bytes::<PostcardCodec>(bytes).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+}
