@@ -19,8 +19,12 @@ use openconsensus::{ConfigError, Tuning};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrpcConfig {
     /// The cluster name, which must not be empty. Nodes with different names reject each other. This catches
-    /// misconfiguration and is not authentication: use TLS or a trusted network.
+    /// misconfiguration and is not authentication.
     pub cluster: String,
+    /// Whether a [`GrpcServer`](crate::GrpcServer) may accept plaintext on an address other than loopback. Any process that reaches
+    /// the port can then act as a node, so set it only where the network authenticates its callers, as a service mesh does.
+    /// Default `false`.
+    pub insecure: bool,
 
     /// The maximum queued messages per peer and lane. 1 to 1,000,000; default 65,536.
     pub queue_messages_max: u64,
@@ -72,6 +76,7 @@ impl GrpcConfig {
     pub fn new(cluster: impl Into<String>) -> Self {
         Self {
             cluster: cluster.into(),
+            insecure: false,
             queue_messages_max: 65_536,
             queue_bytes_max: 32 * MIB,
             message_bytes_max: 16 * MIB,

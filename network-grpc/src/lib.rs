@@ -77,8 +77,8 @@
 //!
 //! # Security
 //!
-//! By default connections are neither encrypted nor authenticated: any process that reaches the port can impersonate a node. Use a
-//! trusted network, or mutual TLS with the feature `tls`. Certificates name a node and its cluster:
+//! Without TLS, any process that reaches the port can impersonate a node. So a [`GrpcServer`] accepts plaintext only on loopback, unless
+//! you set [`GrpcConfig::insecure`]. The feature `tls` has mutual TLS. Certificates name a node and its cluster:
 //!
 //! ```
 //! # #[cfg(feature = "tls")]
@@ -113,7 +113,8 @@
 //! reloaded without a restart, and open connections are verified again periodically. See `Tls`, `TlsConfig` and `TlsStatus`.
 //!
 //! For another transport, such as a tunnel, implement [`Connector`]. [`GrpcService::into_server`] adds the service to any tonic
-//! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there.
+//! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there. This crate sees neither the address
+//! nor the TLS settings of such a server, so it must authenticate its callers itself.
 //!
 //! # Threads
 //!

@@ -58,7 +58,8 @@ pub struct TlsConfig {
     /// Explanatory text is ignored; truncated or unrecognised encoded content is an error.
     pub ca: PathBuf,
     /// Whether to accept plaintext connections, and to fall back to plaintext for nodes without TLS. Such connections are not
-    /// authenticated: use this only while migrating a running cluster to TLS. Default `false`.
+    /// authenticated: use this only while migrating a running cluster to TLS. Beyond loopback, it needs
+    /// [`GrpcConfig::insecure`](crate::GrpcConfig::insecure). Default `false`.
     pub optional: bool,
     /// The interval at which the certificates of open connections are verified again, and so the longest delay of a revocation or an
     /// expiry. Connections are also replaced within it where possible, but no call is cut while the certificates are valid.
@@ -223,6 +224,10 @@ impl Tls {
             .boxed()
         };
         open_channel(endpoint.clone(), Box::new(dial)).await
+    }
+
+    pub(crate) fn is_required(&self) -> bool {
+        !self.config().optional
     }
 
     pub(crate) fn age_max(&self) -> Duration {

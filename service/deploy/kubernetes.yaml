@@ -63,10 +63,8 @@ spec:
             - --listen=0.0.0.0:7000
             - --advertise=$(POD).lease:7000
             - --data-dir=/var/lib/lease/data
-            - --tls-require-admin
             - --metrics=0.0.0.0:9000
-            # For the metrics port. The other port still requires TLS.
-            - --insecure
+            - --expose-monitoring
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           envFrom:
             - configMapRef: { name: lease }

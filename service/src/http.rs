@@ -59,24 +59,24 @@ pub struct Telling {
 }
 
 impl Port {
-    /// Binds `address`, if there is one. It must be a loopback address, unless `insecure`. Errors name the port's
+    /// Binds `address`, if there is one. It must be a loopback address, unless `is_exposed`. Errors name the port's
     /// purpose, `what`.
     ///
     /// # Errors
     ///
     /// Binding fails, or the address is not loopback.
-    pub async fn bind(address: Option<&str>, what: &str, insecure: bool) -> Result<Option<Self>> {
+    pub async fn bind(address: Option<&str>, what: &str, is_exposed: bool) -> Result<Option<Self>> {
         let Some(address) = address else { return Ok(None) };
         let listener = Listener::bind(address).await.map_err(|error| Failure {
             exit: Exit::of_listening(&error),
             text: format!("cannot listen on {address} for {what}: {error}"),
         })?;
-        if insecure || listener.local_addr()?.ip().is_loopback() {
+        if is_exposed || listener.local_addr()?.ip().to_canonical().is_loopback() {
             return Ok(Some(Self { listener }));
         }
         Err(Failure::usage(format!(
             "other machines can reach {address}, and there is no TLS on the port for {what}: listen on 127.0.0.1, \
-             or pass --insecure if the network is trusted"
+             or pass --expose-monitoring, which opens no other port"
         )))
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openconsensus::{BoxFuture, TokioRuntime};
-use openconsensus_network_grpc::{Dialer, Tls};
+use openconsensus_network_grpc::{Dialer, Tls, is_admin};
 use openconsensus_service::server::{Guarded, Intake};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,6 +14,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request as Call, Response, Status};
 
+use crate::access;
 use crate::client::Client;
 use crate::control::{ControlRequest, ControlResponse, Delivery, DeploymentId, LinkError};
 use crate::protocol::{Failure, RESPONSE_TIMEOUT, Reply, Request, Transport};
@@ -197,27 +198,48 @@ impl fmt::Debug for Grpc {
 }
 
 /// Passes gRPC requests to the server.
-struct Service<L>(Server<TokioRuntime, L, Grpc>);
+struct Service<L> {
+    server: Server<TokioRuntime, L, Grpc>,
+    restricts_administration: bool,
+}
 
-/// The service of a host, for [`Services`](openconsensus_network_grpc::Services).
-pub(crate) fn service<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Guarded<ShardsServer<impl Shards>> {
+/// The service of a host, for [`Services`](openconsensus_network_grpc::Services). If it `restricts_administration`, the
+/// requests of operators and hosts need the certificate of an admin or a host.
+pub(crate) fn service<L: Logs>(
+    server: Server<TokioRuntime, L, Grpc>,
+    restricts_administration: bool,
+) -> Guarded<ShardsServer<impl Shards>> {
     // Not shared with the API, whose calls wait for calls to this service.
     let intake = Intake::new(crate::api::PENDING_BYTES_MAX, BYTES_MAX);
-    intake.before(ShardsServer::new(Service(server)).max_decoding_message_size(BYTES_MAX))
+    intake.before(
+        ShardsServer::new(Service { server, restricts_administration }).max_decoding_message_size(BYTES_MAX),
+    )
 }
 
 #[tonic::async_trait]
 impl<L: Logs> Shards for Service<L> {
     async fn ask(&self, call: Call<Question>) -> Result<Response<Answer>, Status> {
-        let (metadata, _pending, Question { postcard }) = call.into_parts();
+        // The request counts as pending until its extensions are dropped.
+        let (metadata, extensions, Question { postcard }) = call.into_parts();
+        let may_administer = !self.restricts_administration || is_admin(&extensions);
         let undecodable = |error| Status::invalid_argument(format!("cannot decode the request: {error}"));
+        let denied = || postcard::to_stdvec(&Err::<(), _>(access::denial()));
         let response = if let Some(control) = postcard.strip_prefix(&CONTROL) {
-            let request = postcard::from_bytes(control).map_err(undecodable)?;
-            let response = Box::pin(self.0.control(from_metadata(&metadata)?, request)).await;
-            postcard::to_stdvec(&response.map_err(|error| rejection(&error))?)
+            let request: ControlRequest = postcard::from_bytes(control).map_err(undecodable)?;
+            if may_administer || access::clients_may_query(&request.0) {
+                let response = Box::pin(self.server.control(from_metadata(&metadata)?, request)).await;
+                postcard::to_stdvec(&response.map_err(|error| rejection(&error))?)
+            } else {
+                denied()
+            }
         } else {
-            check_deployment(&self.0, &metadata)?;
-            postcard::to_stdvec(&self.0.answer(postcard::from_bytes(&postcard).map_err(undecodable)?).await)
+            check_deployment(&self.server, &metadata)?;
+            let request = postcard::from_bytes(&postcard).map_err(undecodable)?;
+            if may_administer || access::clients_may_send(&request) {
+                postcard::to_stdvec(&self.server.answer(request).await)
+            } else {
+                denied()
+            }
         };
         let postcard = response.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(Answer { postcard: postcard.into() }))

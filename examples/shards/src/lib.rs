@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod addresses;
 pub mod api;
 mod backup;

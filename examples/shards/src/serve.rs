@@ -98,11 +98,18 @@ pub struct ServeArgs {
     /// With less free disk space, the host gets no new replicas, and its replicas move to other hosts
     #[arg(long, default_value_t = 128, value_name = "MIB")]
     min_free_mib: u32,
-    /// Allow listening on non-loopback addresses without TLS
+    /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port
+    #[arg(long)]
+    expose_monitoring: bool,
+    /// Allow non-loopback addresses without TLS, as behind a service mesh. Any client that reaches the port controls the deployment
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
     tls: TlsArgs,
+    /// Let every client certificate split, merge and move regions, and drain hosts. By default, that needs the name
+    /// admin.shards.openconsensus
+    #[arg(long, requires = "tls_cert", help_heading = "TLS")]
+    tls_clients_administer: bool,
 }
 
 /// Runs a host until it receives a stop signal.
@@ -116,18 +123,14 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
     let tls = args.tls.tls("shards", false)?;
     tls.iter().try_for_each(|tls| tls.check_own(Subject::AnyNode)).map_err(Failure::usage)?;
-    let dashboard = Port::bind(args.dashboard.as_deref(), "the dashboard", args.insecure).await?;
-    let monitor = Port::bind(args.metrics.as_deref(), "the metrics", args.insecure).await?;
-    let port = GrpcServer::bind(&args.listen).await?;
-    if tls.is_none() && !args.insecure && !port.local_addr().ip().is_loopback() {
-        let what = format!("{} is not a loopback address: configure TLS or pass --insecure", args.listen);
-        return Err(Failure::usage(what));
-    }
+    let is_exposed = args.expose_monitoring || args.insecure;
+    let dashboard = Port::bind(args.dashboard.as_deref(), "the dashboard", is_exposed).await?;
+    let monitor = Port::bind(args.metrics.as_deref(), "the metrics", is_exposed).await?;
+    let port = bind(&args, tls.clone()).await?;
     let address = args.advertise.clone().unwrap_or_else(|| port.local_addr().to_string());
     if args.advertise.is_none() && port.local_addr().ip().is_unspecified() {
         tracing::warn!(address, "other machines cannot reach this address: pass --advertise");
     }
-    let port = if let Some(tls) = tls.clone() { port.with_tls(tls) } else { port };
 
     tracing::info!(dir = %args.data_dir.display(), "verifying the data directory");
     let replicas = data_dir::open(&args.data_dir, args.id, args.cache_mib)?;
@@ -146,10 +149,9 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let grpc = Grpc::new(tls.clone()).via(args.peer_via.iter().flatten().cloned().collect());
     let transport = (TokioRuntime, grpc);
     let server = Server::start(host.clone(), info, replicas, transport, directory, goals);
-    let serving = port.serve(
-        network.service(host.clone()),
-        Some(crate::api::services(server.clone()).with(service(server.clone()))),
-    );
+    let requests = service(server.clone(), tls.is_some() && !args.tls_clients_administer);
+    let serving =
+        port.serve(network.service(host.clone()), Some(crate::api::services(server.clone()).with(requests)));
     if args.join.is_empty() {
         if server.is_empty()? && !has_any_port(&args.listen) {
             TokioRuntime.sleep_until(TokioRuntime.now() + BOOTSTRAP_DELAY).await;
@@ -179,12 +181,25 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     exit
 }
 
+/// Binds the port for clients and peers.
+async fn bind(args: &ServeArgs, tls: Option<Tls>) -> Result<GrpcServer> {
+    let port = tls.into_iter().fold(GrpcServer::bind(&args.listen).await?, GrpcServer::with_tls);
+    port.check(&grpc_config(args)).map_err(|_| {
+        Failure::usage(format!("{} is not a loopback address: configure TLS or pass --insecure", args.listen))
+    })?;
+    Ok(port)
+}
+
+fn grpc_config(args: &ServeArgs) -> GrpcConfig {
+    GrpcConfig { insecure: args.insecure, ..GrpcConfig::new("shards") }
+}
+
 async fn start_host<L: Logs>(
     args: &ServeArgs,
     tls: Option<Tls>,
     replicas: &Replicas<L>,
 ) -> Result<(Host<Shard>, GrpcNetwork<Shard, PostcardCodec>)> {
-    let mut config = GrpcConfig::new("shards");
+    let mut config = grpc_config(args);
     config.client_connections_max = open_files::client_connections_max(config.client_connections_max);
     let network = match tls {
         Some(tls) => GrpcNetwork::<Shard, PostcardCodec>::with_connector(config, tls, args.id),

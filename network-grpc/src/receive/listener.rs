@@ -28,6 +28,8 @@ use crate::runtime::with_tokio;
 use crate::tls::Tls;
 
 /// A bound listener. Connections wait in its backlog until it is served. Outside tokio, it uses the private runtime of [`with_tokio`].
+///
+/// On an address other than loopback, it serves only with TLS or [`GrpcConfig::insecure`]. See [`check`](Self::check).
 #[derive(Debug)]
 pub struct GrpcServer {
     listener: Listener,
@@ -37,7 +39,7 @@ pub struct GrpcServer {
     is_exempt: fn(&str) -> bool,
 }
 
-/// An error from [`GrpcServer::bind`].
+/// An error from [`GrpcServer::bind`] or [`GrpcServer::check`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
@@ -54,6 +56,15 @@ pub enum BindError {
         address: String,
         /// The operating system's error.
         error: io::Error,
+    },
+    /// The server would accept plaintext on an address that other machines can reach.
+    #[error(
+        "other machines can reach {address}, and without TLS any of them can act as a node: require TLS with \
+         `GrpcServer::with_tls`, listen on 127.0.0.1, or set `GrpcConfig::insecure` if the network is trusted"
+    )]
+    Plaintext {
+        /// The bound address.
+        address: SocketAddr,
     },
 }
 
@@ -120,8 +131,27 @@ impl GrpcServer {
         self.local_addr
     }
 
+    /// Checks that the server may serve with `config`. [`serve`](Self::serve) panics where this fails, so call it first if the
+    /// address comes from an operator.
+    ///
+    /// # Errors
+    ///
+    /// [`BindError::Plaintext`], unless the address is loopback, TLS is required, or `config` is [`insecure`](GrpcConfig::insecure).
+    pub fn check(&self, config: &GrpcConfig) -> Result<(), BindError> {
+        let requires_tls = self.tls.as_ref().is_some_and(Tls::is_required);
+        if requires_tls || config.insecure || self.local_addr.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
+        Err(BindError::Plaintext { address: self.local_addr })
+    }
+
     /// Serves `service` and the application's services in a task on the current tokio runtime. With `None`, only peers
     /// may connect.
+    ///
+    /// # Panics
+    ///
+    /// Before it accepts a connection, if [`check`](Self::check) fails with the configuration of `service`.
+    #[track_caller]
     pub fn serve<C: TypeConfig, K: EntryCodec<C>>(
         self,
         service: GrpcService<C, K>,
@@ -137,6 +167,7 @@ impl GrpcServer {
         )
     }
 
+    #[track_caller]
     fn serve_any(
         self,
         mut config: GrpcConfig,
@@ -159,12 +190,18 @@ impl GrpcServer {
 
     /// Serves only the application's services, with the limits of `config`, in a task on the current tokio runtime. Use
     /// it to give clients a separate port.
+    ///
+    /// # Panics
+    ///
+    /// Before it accepts a connection, if [`check`](Self::check) fails.
+    #[track_caller]
     pub fn serve_clients(self, config: &GrpcConfig, services: Services) -> Serving {
         let router =
             Router { peers: Services::default(), clients: Some(services), is_exempt: self.is_exempt };
         self.start(config, router, Arc::default(), Box::new(|| {}))
     }
 
+    #[track_caller]
     fn start(
         self,
         config: &GrpcConfig,
@@ -172,6 +209,9 @@ impl GrpcServer {
         rejections: Arc<Rejections>,
         close: Box<dyn Fn() + Send + Sync>,
     ) -> Serving {
+        if let Err(error) = self.check(config) {
+            panic!("{error}");
+        }
         let window = config.stream_window_u32();
         let mut builder = Server::builder();
         if let Some(tls) = &self.tls {

@@ -92,7 +92,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         Self { check: Some(Arc::new(check)), ..self }
     }
 
-    /// Wraps the service for a tonic server, and applies the request size limit.
+    /// Wraps the service for a tonic server, and applies the request size limit. That server must authenticate its callers: see
+    /// [`with_check`](Self::with_check).
     ///
     /// Peers keep their calls open indefinitely, so a graceful shutdown of that server blocks until
     /// [`close`](Self::close) is called. Keep a clone for that.

@@ -13,6 +13,10 @@ use crate::receive::rejections::Rejections;
 pub(crate) enum Tls {}
 
 impl Tls {
+    pub(crate) fn is_required(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn age_max(&self) -> Duration {
         match *self {}
     }

@@ -9,7 +9,7 @@ use openconsensus_network_grpc::proto::{
 };
 use openconsensus_network_grpc::{
     BindError, GrpcConfig, GrpcNetwork, GrpcServer, NewNetworkError, PeerErrorKind, PostcardCodec,
-    RefusedCalls,
+    RefusedCalls, Services,
 };
 use prost::Message as _;
 use tonic::transport::Channel;
@@ -257,6 +257,21 @@ async fn bind_error_names_address() {
     );
     let error = GrpcServer::bind("192.0.2.1:7000").await.unwrap_err();
     assert!(error.to_string().starts_with("cannot listen on 192.0.2.1:7000: "), "{error}");
+}
+
+#[tokio::test]
+async fn plaintext_is_served_only_on_loopback_unless_insecure() {
+    GrpcServer::bind("127.0.0.1:0").await.unwrap().check(&config()).unwrap();
+    let server = GrpcServer::bind("0.0.0.0:0").await.unwrap();
+    let error = server.check(&config()).unwrap_err();
+    assert!(matches!(error, BindError::Plaintext { address } if address == server.local_addr()), "{error:?}");
+    server.serve_clients(&GrpcConfig { insecure: true, ..config() }, Services::default()).shutdown().await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "set `GrpcConfig::insecure` if the network is trusted")]
+async fn serving_plaintext_beyond_loopback_panics() {
+    let _serving = GrpcServer::bind("0.0.0.0:0").await.unwrap().serve_clients(&config(), Services::default());
 }
 
 #[tokio::test]

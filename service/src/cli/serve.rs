@@ -49,8 +49,7 @@ pub struct ServeArgs<P: Service> {
     /// wherever this node's address is given
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     listen: String,
-    /// Allow non-loopback addresses without TLS. Any client that reaches the port controls the cluster. If TLS is
-    /// required, this affects only the read-only ports of `--metrics` and `--dashboard`
+    /// Allow non-loopback addresses without TLS, as behind a service mesh. Any client that reaches the port controls the cluster
     #[arg(long)]
     insecure: bool,
     /// The data directory; created if missing
@@ -106,12 +105,15 @@ pub struct ServeArgs<P: Service> {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
     /// Serve /metrics (Prometheus), /health, /live and /readyz without TLS; port 0 picks a free port. A non-loopback
-    /// address needs `--insecure`
+    /// address needs `--expose-monitoring`
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_port))]
     metrics: Option<String>,
-    /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--insecure`
+    /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--expose-monitoring`
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_port))]
     dashboard: Option<String>,
+    /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port
+    #[arg(long)]
+    expose_monitoring: bool,
     /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state
     #[arg(long, default_value_t = plan::COMPARE_INTERVAL.as_secs(), value_name = "SECONDS")]
     compare_interval_seconds: u64,
@@ -143,8 +145,12 @@ pub struct ServeArgs<P: Service> {
     /// `--insecure`
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_optional: bool,
-    /// Restrict administration, other than `status`, to certificates with the name admin.CLUSTER.openconsensus
+    /// Let every client certificate take backups, and change members and settings. By default, that needs the name
+    /// admin.CLUSTER.openconsensus
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
+    tls_clients_administer: bool,
+    /// Fail unless administration needs an admin certificate
+    #[arg(long, hide = true, requires = "tls_cert", conflicts_with_all = ["tls_optional", "tls_clients_administer"])]
     tls_require_admin: bool,
     #[command(flatten)]
     autopilot: super::AutopilotArgs,
@@ -195,8 +201,9 @@ impl<P: Service> ServeArgs<P> {
         plan.advertise.clone_from(&self.advertise);
         plan.log_segment_bytes = self.log_segment_bytes;
         plan.tls = self.tls.tls(&self.cluster, self.tls_optional)?;
-        plan.require_admin = self.tls_require_admin;
+        plan.clients_administer = self.tls_clients_administer;
         plan.insecure = self.insecure;
+        plan.exposes_monitoring = self.expose_monitoring;
         plan.is_witness = self.witness;
         plan.zone.clone_from(&self.zone);
         plan.compresses = self.compress;

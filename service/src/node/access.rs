@@ -12,9 +12,14 @@ use crate::proto::ADMIN_SERVICE;
 use crate::server::RESTRICTED;
 
 /// Rejects a restricted call from a client without an admin certificate.
-pub(super) fn check<B>(profile: &Profile, request: &Request<B>) -> Result<(), Status> {
+pub(super) fn check<B>(profile: &Profile, cluster: &str, request: &Request<B>) -> Result<(), Status> {
     if is_restricted(profile, request.uri().path()) && !is_admin(request.extensions()) {
-        return Err(Status::permission_denied("this call needs an admin certificate"));
+        return Err(Status::permission_denied(format!(
+            "this call needs an admin certificate: use admin.pem, which `{} certs DIR` adds to the directory of its CA, or have your \
+             CA issue the DNS name admin.{cluster}.openconsensus. To let every client administer the cluster, start the nodes with \
+             --tls-clients-administer",
+            profile.name
+        )));
     }
     Ok(())
 }

@@ -185,23 +185,29 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Requires mutual TLS from peers and clients.
+    /// Requires mutual TLS from peers and clients, and an admin certificate for the calls that administer the cluster.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::Tls) -> Self {
         self.plan.tls = Some(tls);
         self
     }
 
-    /// Restricts administration, other than status, to certificates with the admin name. Needs [`tls`](Self::tls).
+    /// Lets every client certificate administer the cluster. By default, only those of admins and nodes do.
     #[cfg(feature = "tls")]
-    pub fn require_admin_certificates(mut self) -> Self {
-        self.plan.require_admin = true;
+    pub fn let_clients_administer(mut self) -> Self {
+        self.plan.clients_administer = true;
         self
     }
 
-    /// Allows ports without TLS on addresses other than loopback.
+    /// Allows all ports without TLS on addresses other than loopback. Any client that reaches the node then controls the cluster.
     pub fn insecure(mut self) -> Self {
         self.plan.insecure = true;
+        self
+    }
+
+    /// Allows the read-only ports for metrics and the dashboard on addresses other than loopback. It opens no other port.
+    pub fn expose_monitoring(mut self) -> Self {
+        self.plan.exposes_monitoring = true;
         self
     }
 

@@ -45,9 +45,9 @@ impl Limits {
     }
 
     /// The transport settings, with client connections capped to fit the open-file limit.
-    pub(super) fn transport(&self, cluster: &str) -> GrpcConfig {
+    pub(super) fn transport(&self, plan: &Plan) -> GrpcConfig {
         let client_connections_max = open_files::client_connections_max(self.client_connections);
-        let default = GrpcConfig::new(cluster);
+        let default = super::ports::config(plan);
         // Peers must also replicate a command that a higher limit has admitted, earlier or on the leader. So
         // only the memory budget bounds their messages. The transport allows 1 GiB.
         let message_bytes_max = (self.request_bytes as u64).clamp(default.message_bytes_max, 1 << 30);

@@ -87,8 +87,9 @@ pub(crate) struct Plan {
     pub(super) client_connections: u64,
     pub(super) request_bytes: u64,
     pub(crate) tls: Option<Tls>,
-    pub(crate) require_admin: bool,
+    pub(crate) clients_administer: bool,
     pub(crate) insecure: bool,
+    pub(crate) exposes_monitoring: bool,
     pub(crate) metrics: Option<String>,
     pub(crate) dashboard: Option<String>,
     pub(super) compare_interval: Duration,
@@ -122,8 +123,9 @@ impl Plan {
             client_connections: CLIENT_CONNECTIONS,
             request_bytes: REQUEST_BYTES,
             tls: None,
-            require_admin: false,
+            clients_administer: false,
             insecure: false,
+            exposes_monitoring: false,
             metrics: None,
             dashboard: None,
             compare_interval: COMPARE_INTERVAL,
@@ -154,6 +156,11 @@ impl Plan {
         self.tls.clone().map(|tls| if has_fixed_ids { tls } else { tls::with_shared_node_identity(tls) })
     }
 
+    /// Whether admin calls need an admin certificate. While the node accepts plaintext, any caller could act as a node instead.
+    pub(super) fn restricts_administration(&self) -> bool {
+        !self.clients_administer && self.tls.as_ref().is_some_and(|tls| !tls::is_optional(tls))
+    }
+
     /// Returns the advertised address, unless that depends on the bound port.
     pub(super) fn check(&self, has_store: impl FnOnce(&Path) -> Result<bool>) -> Result<Option<String>> {
         self.config.clone().validate().map_err(|error| Failure::usage(format!("configuration: {error}")))?;
@@ -177,15 +184,8 @@ impl Plan {
             check_peers(peers)?;
         }
         self.check_priorities()?;
-        match &self.peer_tls() {
-            Some(tls) if self.require_admin && tls::is_optional(tls) => {
-                return Err(Failure::usage(
-                    "--tls-require-admin conflicts with --tls-optional: a plaintext caller could act as a node",
-                ));
-            }
-            Some(tls) => tls::check_names(tls, self.id.unwrap_or_default())?,
-            None if self.require_admin => return Err(Failure::usage("admin certificates need TLS")),
-            None => {}
+        if let Some(tls) = &self.peer_tls() {
+            tls::check_names(tls, self.id.unwrap_or_default())?;
         }
         for address in self.advertise.iter().chain([&self.listen]) {
             parse_address(address).map_err(Failure::usage)?;

@@ -84,22 +84,23 @@ impl Serving {
     }
 }
 
+/// The default transport settings, with the plan's cluster name and its word on plaintext.
+pub(super) fn config(plan: &Plan) -> GrpcConfig {
+    GrpcConfig { insecure: plan.insecure, ..GrpcConfig::new(&plan.cluster) }
+}
+
 /// Binds one port. If TLS is not required, the address must be loopback unless the plan is `insecure`.
 async fn bind(address: &str, plan: &Plan) -> Result<GrpcServer> {
-    let server = GrpcServer::bind(address).await?;
-    let allows_plaintext = plan.tls.as_ref().is_none_or(tls::is_optional);
-    if allows_plaintext && !plan.insecure && !server.local_addr().ip().is_loopback() {
-        return Err(Failure::usage(format!(
+    let server = plan.peer_tls().iter().fold(GrpcServer::bind(address).await?, tls::secure_server);
+    server.check(&config(plan)).map_err(|_| {
+        Failure::usage(format!(
             "other machines can reach {address}, and without TLS any client there controls the cluster: give \
              --tls-cert, --tls-key and --tls-ca (`{} certs` creates test certificates) without --tls-optional, or pass \
              --insecure if the network is trusted",
             plan.profile.name
-        )));
-    }
-    Ok(match &plan.peer_tls() {
-        Some(tls) => tls::secure_server(server, tls),
-        None => server,
-    })
+        ))
+    })?;
+    Ok(server)
 }
 
 /// The transport to the peers.

@@ -45,7 +45,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
     lease_promise::keep(&plan.data_dir, &plan.config).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
-    let transport = limits.transport(&plan.cluster);
+    let transport = limits.transport(plan);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;
     let lost_files = stores.watch();
     let raft = stores.start(id, plan, network.clone()).await?;
@@ -147,8 +147,9 @@ fn bind_after_check<'a>(
 /// The ports of the metrics and of the dashboard.
 fn bind_pages(plan: &Plan) -> BoxFuture<'_, Result<(Option<Port>, Option<Port>)>> {
     Box::pin(async {
-        let metrics = Port::bind(plan.metrics.as_deref(), "metrics", plan.insecure).await?;
-        Ok((metrics, Port::bind(plan.dashboard.as_deref(), "the dashboard", plan.insecure).await?))
+        let is_exposed = plan.exposes_monitoring || plan.insecure;
+        let metrics = Port::bind(plan.metrics.as_deref(), "metrics", is_exposed).await?;
+        Ok((metrics, Port::bind(plan.dashboard.as_deref(), "the dashboard", is_exposed).await?))
     })
 }
 
@@ -201,11 +202,13 @@ fn client_services<P: Service>(
     let fence_service = fence_service(&guard, plan, tasks);
     let mut services =
         services.intercept(move |request, next| guard.protect(next).call(request)).merge(fence_service);
-    if plan.require_admin {
-        services = services.intercept(|request, next| match access::check(&P::PROFILE, &request) {
-            Ok(()) => next.call(request),
-            Err(status) => ready(Ok(status.into_http())).boxed(),
-        });
+    if plan.restricts_administration() {
+        let cluster = plan.cluster.clone();
+        services =
+            services.intercept(move |request, next| match access::check(&P::PROFILE, &cluster, &request) {
+                Ok(()) => next.call(request),
+                Err(status) => ready(Ok(status.into_http())).boxed(),
+            });
     }
 
     let descriptors =

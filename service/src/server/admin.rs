@@ -38,7 +38,7 @@ pub(crate) const LEADER_ONLY: &[&str] = &[
     "SetCommitZones",
 ];
 
-/// The methods that may need an admin certificate: all but `BeginSession`, `Status`, `Diagnose` and `Zones`.
+/// The methods that need an admin certificate: all but `BeginSession`, `Status`, `Diagnose` and `Zones`.
 pub(crate) const RESTRICTED: &[&str] = &[
     "Backup",
     "Compare",

@@ -18,7 +18,7 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
-use crate::common::{Cluster, INTERVAL, TIMEOUT, builder, options};
+use crate::common::{Cluster, INTERVAL, TIMEOUT, options};
 use crate::repair::{run, stop, text};
 
 fn tls(dir: &Path, name: &str) -> Tls {
@@ -56,7 +56,7 @@ async fn only_an_admin_certificate_passes_restricted_calls() {
     assert_eq!(std::fs::read(dir.path().join("node.pem")).unwrap(), node_pem);
 
     let shared = || tls(dir.path(), "node").with_shared_node_identity();
-    let cluster = Cluster::start(3, |builder| builder.tls(shared()).require_admin_certificates()).await;
+    let cluster = Cluster::start(3, |builder| builder.tls(shared())).await;
     let [client, admin] = ["client", "admin"].map(|name| {
         Admin::new(cluster.addresses.clone(), ClientOptions { tls: Some(tls(dir.path(), name)), ..options() })
     });
@@ -83,7 +83,7 @@ async fn only_an_admin_certificate_passes_restricted_calls() {
     }
 
     let is_refused =
-        |error| matches!(error, ClientError::Refused(text) if text.contains("admin certificate"));
+        |error| matches!(error, ClientError::Refused(text) if text.contains("admin.test.openconsensus"));
     assert!(is_refused(client.member_remove(&[3]).await.unwrap_err()));
     assert!(is_refused(client.backup_from_any().await.unwrap_err()));
     for (name, expected) in [("client", Exit::Refused), ("admin", Exit::Done)] {
@@ -149,12 +149,20 @@ async fn proxied_call_keeps_the_role_of_its_caller() {
 }
 
 #[tokio::test]
-async fn admin_certificates_cannot_be_required_while_plaintext_is_accepted() {
+async fn clients_administer_only_by_an_explicit_word() {
     let dir = tempfile::tempdir().unwrap();
     run(&["certs", text(dir.path()), "--cluster", "test"]).await.unwrap();
-    let config = TlsConfig { optional: true, ..tls(dir.path(), "node").config().clone() };
-    let builder = builder(&dir.path().join("data"), "127.0.0.1:0").wait_to_be_added();
-    let error =
-        builder.tls(Tls::new(config).unwrap()).require_admin_certificates().start().await.unwrap_err();
-    assert!(error.exit == Exit::Usage && error.text.contains("--tls-optional"), "{error}");
+    // While a cluster switches to TLS, its remaining plaintext nodes must be able to call the others.
+    for optional in [false, true] {
+        let node = Tls::new(TlsConfig { optional, ..tls(dir.path(), "node").config().clone() }).unwrap();
+        let cluster = Cluster::start(1, |builder| {
+            let builder = builder.tls(node.clone().with_shared_node_identity());
+            if optional { builder } else { builder.let_clients_administer() }
+        })
+        .await;
+        let tls = (!optional).then(|| tls(dir.path(), "client"));
+        let client = Admin::new(cluster.addresses.clone(), ClientOptions { tls, ..options() });
+        proxied(&client, &cluster.addresses[0], "Config", &[]).await.unwrap();
+        cluster.shutdown().await;
+    }
 }

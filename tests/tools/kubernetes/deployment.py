@@ -83,7 +83,8 @@ class Deployment:
 
     def use_manifest(self, text: str) -> None:
         (self.directory / "kubernetes.yaml").write_text(text)
-        self.edit_manifest("- --insecure", "\n            - ".join(["- --insecure", *FLAGS]))
+        last = "- --expose-monitoring"
+        self.edit_manifest(last, "\n            - ".join([last, *FLAGS]))
 
     def edit_manifest(self, old: str, new: str) -> None:
         file = self.directory / "kubernetes.yaml"

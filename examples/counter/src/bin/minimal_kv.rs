@@ -94,8 +94,9 @@ async fn main() -> anyhow::Result<()> {
     let (id, nodes): (u64, _) = (id.parse().context(USAGE)?, parse_nodes(nodes)?);
     let address = nodes.get(&id).context("this node is not in the list")?;
 
-    let server = GrpcServer::bind(address).await?;
-    let network = GrpcNetwork::<Store, PostcardCodec>::new(GrpcConfig::new("minimal"), id)?;
+    let (server, grpc) = (GrpcServer::bind(address).await?, GrpcConfig::new("minimal"));
+    server.check(&grpc)?;
+    let network = GrpcNetwork::<Store, PostcardCodec>::new(grpc, id)?;
     // The log preallocates two segments, of 64 MiB each by default.
     let wal = WalOptions { segment_bytes: 4 << 20, ..WalOptions::default() };
     let (log, state) = StoresBuilder::with_codec(folder, &Identity::new("minimal", id), PostcardCodec)

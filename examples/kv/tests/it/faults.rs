@@ -296,7 +296,7 @@ fn commands_wait_for_a_slow_node_but_status_does_not() {
         let [cert, key, ca] = tls(&format!("node-{}", node.id));
         node.start(&[origin, &cert, &key, &ca]);
     }
-    let ([cert, key, ca], endpoints) = (tls("client"), format!("--endpoints={}", leader.address));
+    let ([cert, key, ca], endpoints) = (tls("admin"), format!("--endpoints={}", leader.address));
     let run = |args: &[&str]| kv(&[args, &[&endpoints, &cert, &key, &ca]].concat());
     let (address, member) = (slow.address.clone(), format!("2={}", slow.address));
     until("the learner", || {

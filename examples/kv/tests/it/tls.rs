@@ -11,6 +11,7 @@ use kv::client::{Client, ClientOptions, Command};
 use openconsensus_network_grpc::{Tls, TlsConfig};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
+use tonic::codegen::{Service as _, http};
 
 use crate::nodes::{Cluster, Node, TIMEOUT, free_address, kv, responded, until};
 
@@ -167,7 +168,7 @@ fn member_add_reports_untrusted_certificate() {
     node.start(&[&["--init", list.as_str()], &*as_strs(&certs.args("node-1"))].concat());
     new.start(&[&["--join"], &*as_strs(&other.args("node-2"))].concat());
     let member = format!("2={}", new.address);
-    let added = node.kv(&[&["member", "add", &member], &*as_strs(&certs.args("client"))].concat());
+    let added = node.kv(&[&["member", "add", &member], &*as_strs(&certs.args("admin"))].concat());
     added.fails(5, "the peer's certificate was issued by a CA that is not in");
 }
 
@@ -336,12 +337,14 @@ fn plaintext_beyond_loopback_requires_insecure() {
     let certs = Certs::new(&directory.path().join("certs"), &["1"]).args("node-1");
     let optional = [&args[..], &["--tls-optional"], &as_strs(&certs)].concat();
     node.start_fails(&optional).fails(2, "other machines can reach 0.0.0.0");
+    let monitored = [&args[..], &["--metrics", "0.0.0.0:0", "--expose-monitoring"]].concat();
+    node.start_fails(&monitored).fails(2, "without TLS any client there controls the cluster");
     node.start(&[&args[..], &["--insecure"]].concat());
 }
 
 /// The metrics port has no TLS, even if the node's other ports do.
 #[test]
-fn metrics_beyond_loopback_require_insecure() {
+fn metrics_beyond_loopback_require_their_own_flag() {
     let directory = tempfile::tempdir().unwrap();
     let certs = Certs::new(&directory.path().join("certs"), &["1"]);
     let mut node = Node::new(directory.path(), 1);
@@ -350,7 +353,51 @@ fn metrics_beyond_loopback_require_insecure() {
     node.start_fails(&args)
         .fails(2, "other machines can reach 0.0.0.0:0, and there is no TLS on the port for metrics");
     assert!(!node.dir.exists(), "the data directory was created");
-    node.start(&[&args[..], &["--insecure"]].concat());
+    node.start(&[&args[..], &["--expose-monitoring"]].concat());
+}
+
+/// The protocol of `kv` has its own copies of the admin calls.
+#[test]
+fn client_certificate_uses_data_and_reads_the_condition_but_does_not_administer() {
+    let directory = tempfile::tempdir().unwrap();
+    let certs = Certs::new(&directory.path().join("certs"), &["1"]);
+    let mut node = Node::new(directory.path(), 1);
+    let list = format!("1={}", node.address);
+    node.start(&[&["--init", list.as_str()], &*as_strs(&certs.args("node-1"))].concat());
+    let run = |name: &str, args: &[&str]| node.kv(&[args, &as_strs(&certs.args(name))].concat());
+    for args in [&["put", "a", "1"][..], &["export"], &["status"], &["member", "list"], &["zones", "show"]] {
+        run("client", args).ok();
+    }
+    // An operator whose CA has issued no admin certificate yet.
+    for file in ["admin.pem", "admin-key.pem"] {
+        fs::remove_file(certs.path(file)).unwrap();
+    }
+    run("client", &["config", "show"]).fails(5, "use admin.pem, which `kv certs DIR` adds");
+    certs.add(&[]);
+    run("admin", &["config", "show"]).ok();
+
+    let schema = include_str!("../../proto/kv.proto");
+    let methods = schema.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
+    let allowed = Runtime::new().unwrap().block_on(async {
+        let endpoint = format!("http://{}", node.address).parse().unwrap();
+        let mut channel = certs.client().connect_client(&endpoint).await.unwrap();
+        let mut allowed = Vec::new();
+        for method in methods {
+            std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+            let request = http::Request::post(format!("/kv.v1.Kv/{method}"));
+            let request = request.header("content-type", "application/grpc").body(tonic::body::Body::empty());
+            let response = channel.call(request.unwrap()).await.unwrap();
+            let status = tonic::Status::from_header_map(response.headers());
+            if status.is_none_or(|status| status.code() != tonic::Code::PermissionDenied) {
+                allowed.push(method);
+            }
+        }
+        allowed
+    });
+    assert_eq!(
+        allowed,
+        ["BeginSession", "Apply", "ApplyStream", "Get", "Scan", "Watch", "Status", "Checksum"]
+    );
 }
 
 /// Runs the TLS commands of the README, with free ports and a longer election timeout.

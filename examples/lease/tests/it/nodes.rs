@@ -123,9 +123,6 @@ impl Nodes {
         let mut command = self.cli.command("node", &["serve", "--data-dir", &self.data_dir(node)]);
         command.args(["--listen", &listen.to_string(), "--advertise", &self.address(node)]);
         command.args(["--metrics", &metrics.to_string()]).env("LEASE_PEERS", self.addresses(0..self.listed));
-        if self.cli.certs.is_some() {
-            command.arg("--tls-require-admin");
-        }
         self.start_with(node, &mut command);
     }
 

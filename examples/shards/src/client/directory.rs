@@ -6,6 +6,7 @@ use openconsensus::AsyncRuntime;
 
 use super::{Client, Error, lock};
 use crate::control::{LinkError, Outcome, Overview, Query};
+use crate::limits::INVALID;
 use crate::protocol::{Failure, Reply, Request, Transport};
 
 const QUORUM_HINT: &str = "; check that a quorum of its hosts is up";
@@ -77,6 +78,10 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                     Ok(value) => {
                         hosts.insert(0, host);
                         return Ok(value);
+                    }
+                    Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
+                        hosts.insert(0, host);
+                        return Err(Error::Unavailable(reason));
                     }
                     Err(failure) => failure,
                 };

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use clap::Parser;
 use openconsensus::HealthFault;
 use openconsensus_harness::eventually_blocking;
 use openconsensus_tests::sim_runtime::Sim;
@@ -134,14 +133,8 @@ async fn sick_hosts(sim: &Sim, cases: &RefCell<Cases>) {
 }
 
 fn bad_certificates(cases: &mut Cases) {
-    #[derive(Parser)]
-    struct Certs {
-        #[command(flatten)]
-        args: openconsensus_service::cli::CertsArgs<shards::cli::TlsVariables>,
-    }
     let dir = tempfile::tempdir().unwrap();
-    let certs = Certs::parse_from(["certs", "--cluster", "shards", dir.path().to_str().unwrap(), "1"]);
-    openconsensus_service::cli::certs(&certs.args).unwrap();
+    crate::access::write_certificates(dir.path());
     let serve = "serve 1 --listen 127.0.0.1:0 --metrics 127.0.0.1:0 --data-dir data \
                  --tls-ca ca.pem --tls-cert node-1.pem --tls-key node-1-key.pem";
     let host = Host::spawn(Command::new(SHARDS).current_dir(&dir).args(serve.split_whitespace()));

@@ -1,5 +1,6 @@
 //! The store on simulated hosts, and as real processes.
 
+mod access;
 mod alerts;
 mod backup;
 mod bank;

@@ -74,6 +74,16 @@ async fn strict_node_requires_the_id_even_if_its_clone_does_not() {
 }
 
 #[tokio::test]
+async fn optional_tls_counts_as_plaintext_beyond_loopback() {
+    let node = issue(&TestCa::new(), &["node.test"]);
+    for optional in [false, true] {
+        let tls = Tls::new(TlsConfig { optional, ..node.config(CLUSTER) }).unwrap();
+        let server = GrpcServer::bind("0.0.0.0:0").await.unwrap().with_tls(tls);
+        assert_eq!(server.check(&config()).is_err(), optional);
+    }
+}
+
+#[tokio::test]
 async fn only_a_node_of_the_cluster_passes_as_a_peer() {
     let ca = TestCa::new();
     let node = issue(&ca, &["node-1.test", "node-2.test", "node.test"]);

@@ -49,7 +49,7 @@ impl Pods {
         let Some(tls) = self.tls.clone() else { return builder };
         // All nodes share one thread, and a debug build takes long for a handshake.
         let config = Config { election_timeout_ms: 500, ..Config::default() };
-        builder.config(config).tls(tls).require_admin_certificates()
+        builder.config(config).tls(tls)
     }
 
     /// Starts the nodes concurrently.

@@ -180,8 +180,8 @@ impl<'a> Fleet<'a> {
     }
 
     pub(super) fn client_options(&self) -> Result<ClientOptions, Error> {
-        let [cert, key, ca] = ["client.pem", "client-key.pem", "ca.pem"]
-            .map(|file| self.rollout.folder.join("certs").join(file));
+        let [cert, key, ca] =
+            ["admin.pem", "admin-key.pem", "ca.pem"].map(|file| self.rollout.folder.join("certs").join(file));
         let tls = self.scenario.has_tls.then(|| Tls::new(TlsConfig::new(CLUSTER, cert, key, ca)));
         Ok(ClientOptions {
             timeout: Duration::from_secs(4),
