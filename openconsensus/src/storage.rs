@@ -279,7 +279,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
         true
     }
 
-    /// Whether this is a [`Witness`](crate::Witness). The default is `false`. A witness whose wrapper does not forward this stops its node.
+    /// Whether this is a [`Witness`](crate::Witness). The default is `false`. A witness whose wrapper does not forward this fails to start.
     fn is_witness(&self) -> bool {
         false
     }

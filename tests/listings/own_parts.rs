@@ -5,10 +5,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use futures::{SinkExt, StreamExt, stream};
-use openconsensus::{Sessions, CommandGuard, 
-    AnyError, AppliedState, ApplyBatch, BoxFuture, Config, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, Raft, RaftStateMachine, Receiver, RequestNetwork, RequestNetworkLimits, RequestTransport,
-    Snapshot, SnapshotMeta, SnapshotStream, TokioRuntime, TypeConfig, snapshot_stream,
+use openconsensus::{
+    AnyError, AppliedState, ApplyBatch, BoxFuture, CommandGuard, Config, InstallSnapshot,
+    InstallSnapshotResponse, Message, NetworkError, Raft, RaftStateMachine, Receiver, RequestNetwork,
+    RequestNetworkLimits, RequestTransport, Sessions, Snapshot, SnapshotMeta, SnapshotStream, TokioRuntime,
+    TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 
@@ -91,7 +92,9 @@ impl RaftStateMachine<Counter> for Sum {
         Ok(())
     }
 
-async fn sessions(&mut self) -> io::Result<Option<Sessions<Counter>>> { Ok(None) }
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Counter>>> {
+        Ok(None)
+    }
 }
 
 // 3. The network.
@@ -146,7 +149,9 @@ impl RequestTransport<Counter> for InProcess {
         delivered.map_err(|error| NetworkError::Aborted(AnyError::new(&error)))
     }
 
-fn command_guard(&self) -> Option<CommandGuard<Counter>> { None }
+    fn command_guard(&self) -> Option<CommandGuard<Counter>> {
+        None
+    }
 }
 
 // 4. Three nodes.

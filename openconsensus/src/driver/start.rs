@@ -146,11 +146,10 @@ async fn start<C: TypeConfig>(
     let sizes = log_sizes::sample(&mut cached, recovered.purged.index + 1..recovered.last.index + 1).await;
     let recovered = Recovered { is_watched: context.is_some(), ..recovered };
     let applied = recovered.applied.clone();
-    let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
+    let sessions = load_sessions(&mut state_machine).await?;
     let flush = state_machine.make_durable();
     report_start(&recovered, sessions.is_some(), flush.is_some());
     let is_row_check_due = sessions.is_some() && !state_machine.is_witness();
-    let reader = cached.log;
     let now = runtime.now();
     let stored = log_state(&recovered);
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
@@ -177,12 +176,12 @@ async fn start<C: TypeConfig>(
     if health.own.fault.is_some() {
         shared.watch.publish(Published::new(engine.metrics(now), health, None, shared.is_hosted()));
     }
-    let catch_up = catch_up(reader.clone());
+    let catch_up = catch_up(cached.log.clone());
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;
     let applier = Applier {
         first_flush,
         state_machine,
-        reader,
+        reader: cached.log,
         applied,
         sessions,
         is_row_check_due,
@@ -194,6 +193,21 @@ async fn start<C: TypeConfig>(
     let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
+}
+
+/// Rejects a witness that would count as a full replica.
+async fn load_sessions<C: TypeConfig>(
+    state_machine: &mut impl RaftStateMachine<C>,
+) -> Result<Option<Sessions<C>>, StartError> {
+    let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
+    if sessions.as_ref().is_some_and(|table| table.is_of_witness) && !state_machine.is_witness() {
+        return Err(StartError::Incompatible(
+            "a witness would count as a full replica, because its wrapper does not forward `is_witness`; forward that method, and \
+             replace this node with an empty one"
+                .into(),
+        ));
+    }
+    Ok(sessions)
 }
 
 /// Logs the start. Warns if the stored data shows that the state machine has had `make_durable`, and now leaves it at its default.

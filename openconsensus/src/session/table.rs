@@ -36,6 +36,8 @@ pub struct Sessions<C: TypeConfig> {
     schema_version: u32,
     /// `None` if there are none, and while the [`Decisions`] of a batch have them.
     large: Option<Box<LargeResponses>>,
+    /// Reveals a witness through a wrapper that does not forward `is_witness`.
+    pub(crate) is_of_witness: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -154,6 +156,7 @@ impl<C: TypeConfig> Default for Sessions<C> {
             expired_below: 0,
             schema_version: 1,
             large: None,
+            is_of_witness: false,
         }
     }
 }
@@ -168,6 +171,11 @@ impl<C: TypeConfig> Sessions<C> {
 
     /// The maximum open writes per session. Further ones are rejected.
     pub const OPEN_WRITES_MAX: usize = OPEN_WRITES_MAX;
+
+    /// The table of a [`Witness`](crate::Witness), which stays empty.
+    pub(crate) fn of_witness() -> Self {
+        Self { is_of_witness: true, ..Self::default() }
+    }
 
     pub(crate) fn schema_version(&self) -> u32 {
         self.schema_version

@@ -28,8 +28,6 @@ pub struct ApplyBatch<C: TypeConfig> {
     cursor: Option<Cursor>,
     /// Set by [`session_rows`](Self::session_rows), if the batch is [probed](Self::probe_session_rows).
     are_rows_taken: Option<Arc<AtomicBool>>,
-    /// Whether a node that counts as a full replica applies the batch.
-    pub(crate) is_for_full_replica: bool,
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
@@ -69,15 +67,6 @@ impl<C: TypeConfig> ApplyBatch<C> {
         };
         batch.commands -= batch.decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
         Ok(batch)
-    }
-
-    /// Like [`begin`](Self::begin), for a node that counts as a full replica.
-    pub(crate) fn for_full_replica(
-        before: &AppliedState<C>,
-        entries: Entries<C>,
-        sessions: Option<&mut Sessions<C>>,
-    ) -> Result<Self, LogId> {
-        Ok(Self { is_for_full_replica: true, ..Self::begin(before, entries, sessions)? })
     }
 
     /// A batch for a witness, which applies none of the commands.
@@ -125,7 +114,6 @@ impl<C: TypeConfig> ApplyBatch<C> {
             decisions: None,
             cursor: None,
             are_rows_taken: None,
-            is_for_full_replica: false,
         };
         (batch, in_session)
     }

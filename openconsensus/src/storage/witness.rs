@@ -52,16 +52,10 @@ impl<C: TypeConfig> RaftStateMachine<C> for Witness<C> {
 
     /// With a session table, a write in a session is referred to the leader like any other.
     async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
-        Ok(Some(Sessions::default()))
+        Ok(Some(Sessions::of_witness()))
     }
 
     async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
-        if batch.is_for_full_replica {
-            return Err(io::Error::other(
-                "a witness runs as a full replica, because its wrapper does not forward `is_witness`; forward that method, and \
-                 replace this node with an empty one",
-            ));
-        }
         batch.advance(&mut self.applied);
         Ok(Vec::new())
     }

@@ -271,7 +271,7 @@ where
         if self.state_machine.is_witness() {
             return Ok(ApplyBatch::without_commands(&self.applied, entries));
         }
-        ApplyBatch::for_full_replica(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
+        ApplyBatch::begin(&self.applied, entries, self.sessions.as_mut()).map_err(|entry| {
             Box::new(Fatal::StateMachine(AnyError::error(format!(
                 "the command of entry {entry} belongs to a session, and the state machine of this node keeps none; \
                  return their table from `sessions`, also in a wrapper"

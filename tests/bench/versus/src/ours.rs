@@ -8,10 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
-use openconsensus::{Sessions, CommandGuard, 
-    AnyError, AppliedState, ApplyBatch, BoxFuture, Config, InstallSnapshot, InstallSnapshotResponse, Message,
-    NetworkError, Observed, Raft, RaftNetwork, RaftStateMachine, RoleName, Snapshot, SnapshotMeta,
-    SnapshotStream, StateChange, TokioRuntime, Tuning, TypeConfig,
+use openconsensus::{
+    AnyError, AppliedState, ApplyBatch, BoxFuture, CommandGuard, Config, InstallSnapshot,
+    InstallSnapshotResponse, Message, NetworkError, Observed, Raft, RaftNetwork, RaftStateMachine, RoleName,
+    Sessions, Snapshot, SnapshotMeta, SnapshotStream, StateChange, TokioRuntime, Tuning, TypeConfig,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -59,7 +59,9 @@ impl RaftNetwork<Types> for Direct {
         async move { raft.ok_or_else(stopped)?.receive_snapshot(request, data).await.map_err(|_| stopped()) }
     }
 
-fn command_guard(&self) -> Option<CommandGuard<Types>> { None }
+    fn command_guard(&self) -> Option<CommandGuard<Types>> {
+        None
+    }
 }
 
 /// Counts commands. Several can share a count.
@@ -127,7 +129,9 @@ impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for C
         Err(io::Error::other("this benchmark sends no snapshots"))
     }
 
-async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> { Ok(None) }
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
+        Ok(None)
+    }
 }
 
 /// Three voters with a leader. With `APPLY_TASKS`, their state machines apply in tasks instead of inline.

@@ -78,13 +78,9 @@ async fn session_write_whose_rows_are_not_stored_is_not_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn witness_whose_wrapper_hides_it_stops_before_it_can_vote() {
-    let servers = Servers::plain();
-    let leader = servers.start(1).await;
-    let hidden = start(&servers, 2, Short(Witness::new(MemWitnessStorage::default()))).await;
-    leader.initialize(addresses([1])).await.unwrap();
-    leader.read().await.unwrap();
-    leader.add_learner(2, 2.to_string(), Some(TIMEOUT)).await.unwrap_err();
-    assert_stops(&hidden, "`is_witness`").await;
-    leader.write(put("key", "value")).await.unwrap();
+async fn witness_whose_wrapper_hides_it_does_not_start() {
+    let (network, hidden) = (Servers::plain().network(1), Short(Witness::new(MemWitnessStorage::default())));
+    let error =
+        Raft::start(1, Config::default(), TokioRuntime, network, MemLog::new(), hidden).await.unwrap_err();
+    assert!(error.to_string().contains("`is_witness`"), "{error}");
 }

@@ -165,7 +165,8 @@ fn every_rust_file_has_a_module_comment() {
     fn rule(source: &Source, found: &mut Findings) {
         // `include!` allows no inner doc comment.
         let comment = if source.path == "network-grpc/src/modules.rs" { "// " } else { "//! " };
-        if source.is_rust() && !source.text.starts_with(comment) {
+        let is_frozen_listing = source.path.starts_with("tests/compat/documented/7e23658/");
+        if source.is_rust() && !is_frozen_listing && !source.text.starts_with(comment) {
             found.add(1, "begins without a `//!` line that says what the file is for");
         }
     }

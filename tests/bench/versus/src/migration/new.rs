@@ -3,8 +3,9 @@
 use std::io;
 
 use futures::{TryStreamExt, stream};
-use openconsensus::{Sessions, 
-    AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, Snapshot, SnapshotMeta, snapshot_stream,
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+    snapshot_stream,
 };
 
 use crate::ours::Types;
@@ -58,5 +59,7 @@ impl RaftStateMachine<Types> for Database {
         })
     }
 
-async fn sessions(&mut self) -> io::Result<Option<Sessions<Types>>> { Ok(None) }
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Types>>> {
+        Ok(None)
+    }
 }

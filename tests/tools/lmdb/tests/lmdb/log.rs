@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use anyhow::Result;
 use heed::RwTxn;
-use openconsensus::{CommandGuard, 
-    ByteForm, Entries, Entry, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage,
+use openconsensus::{
+    ByteForm, CommandGuard, Entries, Entry, HardState, Index, LogId, LogState, RaftLogReader, RaftLogStorage,
 };
 
 use crate::database::Database;
@@ -67,7 +67,9 @@ impl RaftLogStorage<App> for Database {
         })
     }
 
-fn command_guard(&self) -> Option<CommandGuard<App>> { None }
+    fn command_guard(&self) -> Option<CommandGuard<App>> {
+        Some(CommandGuard::of::<Codec>())
+    }
 }
 
 impl RaftLogReader<App> for Database {

@@ -41,7 +41,12 @@ pub(crate) fn wal(directory: &Path) -> Result<impl Log + use<>, Failure> {
 
 /// The log on redb.
 pub(crate) fn on_redb(directory: &Path) -> Result<impl Log + use<>, Failure> {
-    loaded(RedbLog::<Types>::open_with_codec(directory.join("log.redb"), &identity(), PostcardCodec, &openconsensus_redb::Options::default())?)
+    loaded(RedbLog::<Types>::open_with_codec(
+        directory.join("log.redb"),
+        &identity(),
+        PostcardCodec,
+        &openconsensus_redb::Options::default(),
+    )?)
 }
 
 fn identity() -> Identity {

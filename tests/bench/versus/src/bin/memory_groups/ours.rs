@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use openconsensus::{CommandGuard, 
-    AnyError, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message, NetworkError,
-    Raft, RaftNetwork, SnapshotStream, TokioRuntime,
+use openconsensus::{
+    AnyError, CommandGuard, Config, GroupId, Groups, Host, InstallSnapshot, InstallSnapshotResponse, Message,
+    NetworkError, Raft, RaftNetwork, SnapshotStream, TokioRuntime,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
@@ -45,7 +45,9 @@ impl RaftNetwork<Types> for Direct {
         ready(Err(NetworkError::Unreachable(AnyError::error("this benchmark sends no snapshots"))))
     }
 
-fn command_guard(&self) -> Option<CommandGuard<Types>> { None }
+    fn command_guard(&self) -> Option<CommandGuard<Types>> {
+        None
+    }
 }
 
 /// All groups of a host add to one count.

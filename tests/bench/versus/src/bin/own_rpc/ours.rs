@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openconsensus::{CommandGuard, 
-    ByteForm, ByteNetwork, ByteTransport, Config, Entries, EntryCodec, HardState, Index, LogId, LogState,
-    MessagePackCodec, MessagePackOptions, PostcardCodec, Raft, RaftLogStorage, RoleName, TokioRuntime,
-    TypeConfig,
+use openconsensus::{
+    ByteForm, ByteNetwork, ByteTransport, CommandGuard, Config, Entries, EntryCodec, HardState, Index, LogId,
+    LogState, MessagePackCodec, MessagePackOptions, PostcardCodec, Raft, RaftLogStorage, RoleName,
+    TokioRuntime, TypeConfig,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::{MemLog, MemLogReader};
@@ -187,7 +187,9 @@ impl<C: Types> RaftLogStorage<C> for Log<C> {
         self.forget(old).await
     }
 
-fn command_guard(&self) -> Option<CommandGuard<C>> { None }
+    fn command_guard(&self) -> Option<CommandGuard<C>> {
+        None
+    }
 }
 
 fn encode<C: Types>(value: &impl ByteForm<C>) -> io::Result<Vec<u8>> {

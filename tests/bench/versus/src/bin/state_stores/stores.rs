@@ -128,7 +128,14 @@ impl Store for OnRedb {
     type Machine = RedbStateMachine<Puts, Puts>;
 
     fn open(directory: &Path) -> Result<(Self::Machine, Self), Failure> {
-        let machine = RedbStateMachine::open_with_codec(directory.join("state"), directory.join("snapshots"), &Identity::new("bench", 1), Puts, PostcardCodec, &openconsensus_redb::Options::default())?;
+        let machine = RedbStateMachine::open_with_codec(
+            directory.join("state"),
+            directory.join("snapshots"),
+            &Identity::new("bench", 1),
+            Puts,
+            PostcardCodec,
+            &openconsensus_redb::Options::default(),
+        )?;
         let reader = machine.reader();
         Ok((machine, Self(reader)))
     }
