@@ -199,7 +199,8 @@ impl<C: TypeConfig> Raft<C> {
     /// reopened at once. Pending and later calls return [`Fatal::Stopped`], and appended writes
     /// [`WriteError::Unknown`](crate::WriteError::Unknown).
     ///
-    /// It waits for store calls in flight. Stopping a leader causes an election, which [`leave`](Self::leave) avoids.
+    /// It waits for store calls in flight. Prefer [`leave`](Self::leave): this call causes an election on a leader, and builds no
+    /// snapshot, so the next start may replay the log.
     pub async fn shutdown(&self) {
         self.shared().stop(Fatal::Stopped);
         self.shared().tasks.ended().await;

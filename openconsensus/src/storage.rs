@@ -284,6 +284,16 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
         false
     }
 
+    /// Whether the node should keep another build of the program from applying entries again, which would change the results that
+    /// clients have got. It then builds a snapshot in [`leave`](crate::Raft::leave) and [`Host::shutdown`](crate::Host::shutdown),
+    /// and for each empty node that joins. See [the guide](crate::guide::upgrades#changing-apply).
+    ///
+    /// Return `true` if a restart replays the log from the latest snapshot. Called once, at start. The default is `false`. A wrapper
+    /// must forward it.
+    fn avoids_replay(&self) -> bool {
+        false
+    }
+
     /// Returns a future that writes out a consistent view of the state, concurrently with `apply`. The call
     /// itself must be cheap.
     ///

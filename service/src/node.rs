@@ -124,7 +124,7 @@ impl<P: Service> Node<P> {
         self.running.supervisor.must_restart.load(Ordering::SeqCst)
     }
 
-    /// Transfers leadership if this node leads, responds to pending calls, closes the stores and frees the ports.
+    /// Transfers leadership if this node leads, responds to pending calls, saves the state, closes the stores and frees the ports.
     /// It waits up to 20 s for running queries, which may keep the stores locked.
     pub async fn shutdown(self) {
         self.running.shutdown().await;
@@ -163,7 +163,7 @@ impl Running {
             if raft.latest_metrics().fatal.is_none()
                 && self.supervisor.failure.clone().now_or_never().is_none()
             {
-                transfer_leadership(raft).await;
+                leave(raft).await;
             }
             raft.shutdown().await;
             self.serving.shutdown().await;
@@ -256,11 +256,21 @@ async fn first_failure(tasks: &mut Tasks) -> Failure {
     std::future::pending().await
 }
 
-async fn transfer_leadership(raft: &AnyRaft) {
-    match tokio::time::timeout(TRANSFER_TIMEOUT, raft.leave()).await {
-        Ok(Ok(None)) => {}
-        Ok(Ok(Some(leader))) => tracing::info!("node {leader} leads now"),
-        Ok(Err(failure)) => tracing::warn!("stopping without a new leader: {}", failure.text),
+/// Transfers leadership, and then stops the node and saves its state.
+async fn leave(raft: &AnyRaft) {
+    let mut leave = raft.leave();
+    match tokio::time::timeout(TRANSFER_TIMEOUT, &mut leave).await {
+        Ok(left) => log_successor(left),
+        // The node has stopped, and is saving its state.
+        Err(_) if raft.latest_metrics().fatal.is_some() => log_successor(leave.await),
         Err(_) => tracing::warn!("stopping without a new leader: the leadership transfer timed out"),
+    }
+}
+
+fn log_successor(left: Result<Option<u64>, crate::proto::Failure>) {
+    match left {
+        Ok(None) => {}
+        Ok(Some(leader)) => tracing::info!("node {leader} leads now"),
+        Err(failure) => tracing::warn!("stopping without a new leader: {}", failure.text),
     }
 }

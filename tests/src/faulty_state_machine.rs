@@ -56,6 +56,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         Ok(responses)
     }
 
+    fn avoids_replay(&self) -> bool {
+        self.inner.avoids_replay()
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         // Capture the state now, even if the write is delayed.
         let building = self.inner.build_snapshot();

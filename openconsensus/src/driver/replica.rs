@@ -24,6 +24,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::join;
 
@@ -34,6 +35,7 @@ use crate::driver::state::event::{Awaited, Call};
 use crate::driver::state::log_hold::LogHold;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::{guarded, supervised};
+use crate::driver::stores::applier::Unsaved;
 use crate::driver::stores::catch_up::CatchUp;
 use crate::driver::stores::log::LogWriter;
 use crate::driver::stores::machine::Machine;
@@ -330,8 +332,12 @@ impl<C: TypeConfig> Replica<C> {
         // The buffers are shared, and leftovers must not reach the next replica.
         (round.effects, round.events) = (Effects::default(), Vec::new());
         self.requests.end();
+        let unsaved = if was_interrupted { None } else { self.unsaved(round.now) };
         let Self { log, machine, catch_up, shared, .. } = self;
-        let (stores, node) = (join(log.close(round.now), machine.close()), shared.clone());
+        // Saving reads the log, which therefore stays open.
+        let keeps_log = unsaved.is_some();
+        let log = log.close(round.now).map(move |log| keeps_log.then_some(log));
+        let (stores, node) = (join(log, machine.close(unsaved)).map(drop), shared.clone());
         let closing = async move {
             let (mut stores, timeout) = (pin!(stores), node.config().stall_timeout());
             if within(&*node.clock, timeout, stores.as_mut()).await.is_none() {
@@ -342,6 +348,15 @@ impl<C: TypeConfig> Replica<C> {
             Ok(())
         };
         round.environment.spawn(Box::pin(supervised(shared.clone(), closing)));
+    }
+
+    /// `None` unless the node stops gracefully, and its state machine avoids a replay.
+    fn unsaved(&self, now: Instant) -> Option<Unsaved> {
+        let is_wanted = self.shared.avoids_replay.load(Ordering::Relaxed)
+            && self.shared.is_leaving.load(Ordering::Relaxed)
+            && matches!(self.shared.fatal(), Some(Fatal::Stopped));
+        let (committed, saved) = (self.engine.applicable(), self.engine.snapshot().index);
+        is_wanted.then_some(Unsaved { committed, saved, since: now })
     }
 }
 

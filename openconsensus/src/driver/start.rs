@@ -171,6 +171,10 @@ async fn start<C: TypeConfig>(
     admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
     let (shared, _guard) =
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
+    if state_machine.avoids_replay() || sessions.as_ref().is_some_and(|sessions| sessions.avoids_replay) {
+        engine.start_empty_peers_from_snapshots();
+        shared.avoids_replay.store(true, Ordering::Relaxed);
+    }
     // The caller may check for a data loss before the node's first round.
     let health = engine.health(now);
     if health.own.fault.is_some() {
@@ -180,6 +184,7 @@ async fn start<C: TypeConfig>(
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;
     let applier = Applier {
         first_flush,
+        last_build: None,
         state_machine,
         reader: cached.log,
         applied,

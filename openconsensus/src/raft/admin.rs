@@ -1,6 +1,7 @@
 //! Administration: bootstrap, leadership, snapshots and configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyerror::AnyError;
@@ -17,7 +18,7 @@ use crate::message::SnapshotMeta;
 use crate::monitoring::metrics::RaftMetrics;
 use crate::runtime::SnapshotStream;
 use crate::storage::Snapshot;
-use crate::sync::clock::reached;
+use crate::sync::clock::{reached, within};
 use crate::types::{ClusterId, Index, LogId, TypeConfig};
 
 use super::Raft;
@@ -154,12 +155,18 @@ impl<C: TypeConfig> Raft<C> {
     /// node remains a member and may be restarted. Returns the successor, or `None` if this node was not the leader or
     /// is the only voter. Let this node's writes complete first: those in flight end as `Unknown`.
     ///
+    /// If the state machine [avoids a replay](crate::RaftStateMachine::avoids_replay), as the snapshot store does, the stopped node
+    /// then applies all committed entries and builds a snapshot. If that fails or takes over eight seconds, it logs
+    /// `raft.snapshot.not_saved`, and the next start replays the log.
+    ///
     /// # Errors
     ///
     /// The transfer failed. The node has stopped anyway, and the others elect a leader. This can take as long as
-    /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`.
+    /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`, which
+    /// then builds that snapshot.
     #[doc(alias = "graceful_shutdown")]
     pub async fn leave(&self) -> Result<Option<C::NodeId>, TransferError<C>> {
+        self.shared().is_leaving.store(true, Ordering::Relaxed);
         let successor = match self.call_engine(Input::HandOver { request: UNASSIGNED_ID }).await {
             Ok(Reply::Transferred { leader }) => Ok(Some(leader)),
             Ok(Reply::TransferFailed(TransferError::NotLeader { .. } | TransferError::NoTarget)) => Ok(None),
@@ -167,8 +174,20 @@ impl<C: TypeConfig> Raft<C> {
             Ok(reply) => unexpected(&reply),
             Err(fatal) => Err(fatal.into()),
         };
+        if self.shared().avoids_replay.load(Ordering::Relaxed) && successor.is_ok() && self.leader().is_some()
+        {
+            // A follower may not know yet that the latest acknowledged writes are committed.
+            let timeout = Duration::from_millis(self.shared().config().election_timeout_ms_max());
+            drop(within(&*self.shared().clock, timeout, self.catch_up()).await);
+        }
         self.shutdown().await;
         successor
+    }
+
+    /// Begins a [`leave`](Self::leave) without a transfer.
+    pub(crate) fn stop_gracefully(&self) {
+        self.shared().is_leaving.store(true, Ordering::Relaxed);
+        self.stop();
     }
 
     /// Begins a [`shutdown`](Self::shutdown).

@@ -38,6 +38,8 @@ pub struct Sessions<C: TypeConfig> {
     large: Option<Box<LargeResponses>>,
     /// Reveals a witness through a wrapper that does not forward `is_witness`.
     pub(crate) is_of_witness: bool,
+    /// Not replicated: see [`avoiding_replay`](Self::avoiding_replay).
+    pub(crate) avoids_replay: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -157,7 +159,17 @@ impl<C: TypeConfig> Default for Sessions<C> {
             schema_version: 1,
             large: None,
             is_of_witness: false,
+            avoids_replay: false,
         }
+    }
+}
+
+impl<C: TypeConfig> Sessions<C> {
+    /// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that method, but passes on the sessions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn avoiding_replay(self) -> Self {
+        Self { avoids_replay: true, ..self }
     }
 }
 

@@ -111,6 +111,10 @@ where
         self.machine.is_witness()
     }
 
+    fn avoids_replay(&self) -> bool {
+        self.machine.avoids_replay()
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         self.machine.build_snapshot()
     }

@@ -146,6 +146,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C>> RaftStateMachine<C> for OrWitness<C,
         either!(self, machine => machine.is_witness())
     }
 
+    fn avoids_replay(&self) -> bool {
+        either!(self, machine => machine.avoids_replay())
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         either!(self, machine => machine.build_snapshot())
     }

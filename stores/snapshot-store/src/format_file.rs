@@ -1,4 +1,4 @@
-//! The file that marks a directory as a snapshot store, gives its version, and locks it.
+//! The file that marks a directory as a snapshot store, gives its version, has the initial state, and locks it.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read};
@@ -8,18 +8,22 @@ use openconsensus_store_common::watch::Anchor;
 use openconsensus_store_common::{About, LockGuard, OpenError, files};
 
 const MAGIC: &[u8] = b"openconsensus snapshot store";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// It has no initial state.
+const FIRST_VERSION: u32 = 1;
 
 /// The open and locked file.
 pub(crate) struct FormatFile {
     file: LockGuard<File>,
     anchor: Anchor,
+    /// The state before the first entry, encoded as the contents of a snapshot. Empty in version 1.
+    pub(crate) initial: Vec<u8>,
 }
 
 impl FormatFile {
-    /// Creates the file atomically and durably.
-    pub(crate) fn create(path: &Path) -> Result<Self, OpenError> {
-        let body = [MAGIC, &VERSION.to_le_bytes()].concat();
+    /// Creates or replaces the file, atomically and durably.
+    pub(crate) fn create(path: &Path, initial: &[u8]) -> Result<Self, OpenError> {
+        let body = [MAGIC, &VERSION.to_le_bytes(), initial].concat();
         let bytes = [&body[..], &crc32fast::hash(&body).to_le_bytes()].concat();
         files::replace(path, &path.with_extension("new"), &bytes).map_err(|error| About(path).io(error))?;
         Self::open(path)
@@ -38,18 +42,20 @@ impl FormatFile {
             TryLockError::Error(error) => about.io(error),
         })?;
         let anchor = Anchor::new(path).map_err(|error| about.io(error))?;
-        let (mut locked, mut bytes) = (Self { file: LockGuard(file), anchor }, Vec::new());
+        let (mut locked, mut bytes) =
+            (Self { file: LockGuard(file), anchor, initial: Vec::new() }, Vec::new());
         locked.file.0.read_to_end(&mut bytes).map_err(|error| about.io(error))?;
         let body = match bytes.split_last_chunk() {
             Some((body, sum)) if crc32fast::hash(body) == u32::from_le_bytes(*sum) => body,
             Some(_) | None => return Err(about.damaged("its checksum is wrong")),
         };
-        match body.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).map(|bytes| u32::from_le_bytes(*bytes)) {
-            Some(VERSION) => Ok(locked),
-            Some(version) => Err(OpenError::UnsupportedFormat {
+        let versioned = body.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
+        match versioned.map(|(version, initial)| (u32::from_le_bytes(*version), initial)) {
+            Some((FIRST_VERSION..=VERSION, initial)) => Ok(Self { initial: initial.into(), ..locked }),
+            Some((version, _)) => Err(OpenError::UnsupportedFormat {
                 file: path.into(),
                 found: format!("version {version} of the snapshot store"),
-                supported: format!("version {VERSION}"),
+                supported: format!("versions {FIRST_VERSION} to {VERSION}"),
             }),
             None => Err(about.foreign("it does not belong to a snapshot store")),
         }

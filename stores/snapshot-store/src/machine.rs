@@ -62,7 +62,7 @@ where
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.thread.handle().read(|store| store.sessions().map(Some))
+        self.thread.handle().read(|store| Ok(Some(store.sessions()?.avoiding_replay())))
     }
 
     fn owner(&self) -> Option<Owner> {
@@ -82,6 +82,10 @@ where
 
     fn apply_may_block(&self) -> bool {
         false
+    }
+
+    fn avoids_replay(&self) -> bool {
+        true
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {

@@ -35,7 +35,7 @@ pub type Stores<S, C = Types<S>, K = MessagePackCodec> = (WalLog<C, K>, Snapshot
 ///
 /// * The log is missing or corrupt.
 /// * The snapshot is missing or corrupt, and the log has been purged.
-/// * `S` cannot decode the snapshot, or would drop a field of it.
+/// * `S` cannot decode the snapshot, or the stored initial state if there is none, or would drop a field of it.
 /// * `S::default()` does not survive a [round trip](crate::check_round_trip), or differs between calls.
 pub fn open<S: State>(dir: impl AsRef<Path>, identity: &Identity) -> Result<Stores<S>, OpenError> {
     open_with(dir, identity, MessagePackCodec, &Options::default())
@@ -74,11 +74,14 @@ where
             None if *log == LogState::default() => None,
             None => return Err(not_a_snapshot_store(dir)),
         };
-        checked = Some((format, recover(&snapshots, &folder, identity, codec, log)?));
+        let mut recovered = recover(&snapshots, &folder, identity, codec, log)?;
+        let initial = initial_state(&mut recovered, format.as_ref(), codec, log);
+        checked = Some((format, recovered, initial.map_err(|error| About(&format_path).io(error))?));
         Ok(())
     })?;
-    let (format, recovered) = checked.expect("the log was checked before it opened");
-    let format = format.map_or_else(|| FormatFile::create(&format_path), Ok)?;
+    let (format, recovered, initial) = checked.expect("the log was checked before it opened");
+    let format = format.filter(|format| initial.is_empty() || format.initial == initial);
+    let format = format.map_or_else(|| FormatFile::create(&format_path, &initial), Ok)?;
     // The node's first write makes the format file mandatory.
     let synced = files::sync_tree(&format_path).and_then(|()| files::sync_path(&format_path));
     synced.map_err(|error| About(&format_path).io(error))?;
@@ -131,7 +134,7 @@ fn not_a_snapshot_store(dir: &Path) -> OpenError {
     ))
 }
 
-/// Loads the latest snapshot. Without an intact one the state starts empty, which needs the whole log.
+/// Loads the latest snapshot. Without an intact one the node needs the whole log.
 fn recover<S: State, C: SendConfig>(
     snapshots: &Path,
     folder: &Folder,
@@ -162,6 +165,23 @@ fn recover<S: State, C: SendConfig>(
         return Err(About(snapshots).damaged(what));
     }
     Ok(recovered)
+}
+
+/// Without a snapshot, entries are replayed on the state on which they were first applied. A node without entries starts from this
+/// program's default, and returns that for the format file. Other nodes return no bytes.
+fn initial_state<S: State, C: SendConfig>(
+    recovered: &mut Recovered<S, C>,
+    format: Option<&FormatFile>,
+    codec: &Codec<C>,
+    log: &LogState<C>,
+) -> io::Result<Vec<u8>> {
+    let (mut initial, has_snapshot) = (Vec::new(), 0 < recovered.applied.last_applied.index);
+    match format.filter(|_| has_snapshot || 0 < log.last.index) {
+        None => Contents::<S>::default().write::<C>(&mut initial, &|| true)?,
+        Some(format) if has_snapshot || format.initial.is_empty() => {}
+        Some(format) => recovered.contents = Contents::read(&format.initial[..], codec)?,
+    }
+    Ok(initial)
 }
 
 /// Sets `current` once the header is verified, and the state once the whole file is.

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 ///
 /// | trait | use |
 /// | --- | --- |
-/// | `Default` | The state before the first command. It must be the same on every node and in every version of the program |
+/// | `Default` | The state before the first command. The store keeps it, so a change affects only new clusters |
 /// | `Clone` | Captures the state for a snapshot. Writes wait for it; reads and elections do not |
 /// | `Serialize`, `Deserialize` | Encode snapshots, in MessagePack |
 /// | `PartialEq`, `Debug` | Verify that a snapshot decodes to the same state, and name the field if not: see [`check_round_trip`](crate::check_round_trip) |
@@ -38,7 +38,7 @@ pub trait State:
     /// Applies a committed command. `stamp` has its log id and its replicated timestamp.
     ///
     /// It must be deterministic: no clock, no randomness, and no dependence on the iteration order of a `HashMap`. It runs on the
-    /// store's thread, and again after a restart for each command since the last snapshot, so it must have no other effects.
+    /// store's thread, and again after a crash for each command since the last snapshot, so it must have no other effects.
     ///
     /// Report an invalid command in the response. A panic stops the node, and fails all reads of the partly changed state.
     fn apply(&mut self, command: &Self::Command, stamp: Stamp) -> Self::Response;

@@ -419,6 +419,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C> + MaybeSync> RaftStateMachine<C> for 
         Ok(responses)
     }
 
+    fn avoids_replay(&self) -> bool {
+        self.inner.avoids_replay()
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         self.inner.build_snapshot()
     }

@@ -14,6 +14,7 @@ mod leases;
 mod liveness;
 mod lost_disks;
 mod many_groups;
+mod replay;
 mod sessions;
 mod splitting;
 mod verdicts;

@@ -65,6 +65,10 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// The state machine stores sessions.
     pub(crate) stores_sessions: bool,
     pub(crate) is_witness: bool,
+    /// See [`RaftStateMachine::avoids_replay`](crate::RaftStateMachine::avoids_replay). Set before the node has a handle.
+    pub(crate) avoids_replay: AtomicBool,
+    /// The application has asked for a graceful stop.
+    pub(crate) is_leaving: AtomicBool,
     pub(crate) admission: Admission<C>,
     config: RwLock<ValidConfig>,
     /// A copy from `config`. Every write reads it, and taking the lock would cost 5% of write throughput.
@@ -122,6 +126,8 @@ impl<C: TypeConfig> Shared<C> {
             session_applied: AtomicU64::new(0),
             stores_sessions,
             is_witness,
+            avoids_replay: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             admission,
             applying: Applying::default(),
             writes: WriteQueue::new(

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyerror::AnyError;
 use futures::channel::oneshot;
@@ -29,11 +29,28 @@ use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend};
 use crate::schema_rules as rules;
 use crate::session::Sessions;
 use crate::storage::{AppliedState, ApplyBatch, RaftLogReader, RaftStateMachine, Snapshot};
+use crate::sync::clock::within;
 use crate::sync::{TaskGuard, lock};
 use crate::types::{Index, LogId, TypeConfig};
 
 use super::catch_up;
 use super::digest::Capture;
+
+/// How long a graceful stop may take to save the state. With a transfer of leadership, that stays below the 15 s in which a service
+/// must exit, and the 30 s that Kubernetes allows.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A call of `apply` cannot be cancelled, so the batches of a stopping node grow only while they take less than this.
+const SAVE_BATCH_TIME: Duration = Duration::from_millis(100);
+
+/// What a node that stops gracefully has yet to save.
+pub(crate) struct Unsaved {
+    /// The last entry that it may apply.
+    pub(crate) committed: Index,
+    /// The last entry of its snapshot.
+    pub(crate) saved: Index,
+    pub(crate) since: Instant,
+}
 
 /// Committed entries, and the responders of their writes.
 pub(crate) struct Committed<C: TypeConfig> {
@@ -67,6 +84,8 @@ pub(crate) enum Work<C: TypeConfig> {
     Recall(Recall<C>),
     /// Starts computing a digest, if the state is at the requested index.
     Digest(Capture),
+    /// The last call of a node that stops gracefully.
+    Save(Unsaved),
 }
 
 /// A call of the state machine that has not begun.
@@ -123,6 +142,8 @@ pub(super) trait AnyApplier<C: TypeConfig>: MaybeSend {
 
 pub(crate) struct Applier<C: TypeConfig, R, D, S> {
     pub(crate) first_flush: Option<Box<FirstFlush<C>>>,
+    /// Cancelled once the future of the latest build is dropped.
+    pub(crate) last_build: Option<oneshot::Receiver<()>>,
     pub(crate) state_machine: S,
     pub(crate) reader: D,
     pub(crate) applied: AppliedState<C>,
@@ -183,7 +204,10 @@ where
                 let building = self.state_machine.build_snapshot();
                 let applied = self.applied.clone();
                 let span = tracing::info_span!("raft.snapshot.build", node = %self.shared.id, last = %applied.last_applied);
-                let task = build(id, building, applied, cancel, self.shared.clone());
+                let (running, ended) = oneshot::channel();
+                self.last_build = Some(ended);
+                let task =
+                    build(id, building, applied, cancel, self.shared.clone()).inspect(|_| drop(running));
                 spawn(&self.runtime, &self.shared, task.instrument(span));
                 Ok(())
             }
@@ -244,7 +268,49 @@ where
                 let _ = reader.send(self.current_snapshot().await);
                 Ok(())
             }
+            Work::Save(unsaved) => {
+                if let Err(error) = Box::pin(self.save(unsaved)).await {
+                    tracing::warn!(
+                        name: "raft.snapshot.not_saved", node = %self.shared.id, error,
+                        "stopping without a snapshot of all committed entries; the next start applies them from the log, so do not \
+                         start a build with another `apply` on these stores"
+                    );
+                }
+                Ok(())
+            }
         }
+    }
+
+    /// Applies the committed entries for up to half of [`SAVE_TIMEOUT`], and builds a snapshot in the remainder.
+    async fn save(&mut self, Unsaved { committed, saved, since }: Unsaved) -> Result<(), String> {
+        let apply =
+            Apply { range: self.applied.last_applied.index + 1..committed + 1, entries: Entries::empty() };
+        let (mut left, mut entries_max) = (Committed { apply, responders: Responders::new() }, 1);
+        while !left.apply.range.is_empty() && self.runtime.now() < since + SAVE_TIMEOUT / 2 {
+            let began = self.runtime.now();
+            self.apply_prefix(&mut left, entries_max).await.map_err(|fatal| fatal.to_string())?;
+            if self.runtime.now() < began + SAVE_BATCH_TIME {
+                entries_max = self.shared.config().tuning.apply_entries_max.min(2 * entries_max);
+            }
+        }
+        let (mut saved, applied) = (saved, self.applied.last_applied.index);
+        if saved < applied {
+            let (clock, last_build) = (self.shared.clock.clone(), self.last_build.take());
+            // The stop has cancelled that build, and two must not overlap.
+            if let Some(ended) = last_build {
+                let _ = ended.await;
+            }
+            let timeout = (since + SAVE_TIMEOUT).saturating_duration_since(self.runtime.now());
+            let built = within(&*clock, timeout, self.state_machine.build_snapshot()).await;
+            let built = built.ok_or_else(|| format!("it took longer than {SAVE_TIMEOUT:?}"))?;
+            let last = built.map_err(|error| error.to_string())?.last;
+            tracing::info!(name: "raft.snapshot.built", node = %self.shared.id, %last, "built a snapshot");
+            saved = last.index;
+        }
+        if saved < committed {
+            return Err(format!("the snapshot ends with entry {saved}, and {committed} is committed"));
+        }
+        Ok(())
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Snapshot<C>> {

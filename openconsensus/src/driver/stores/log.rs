@@ -264,12 +264,13 @@ impl<C: TypeConfig> LogWriter<C> {
     }
 
     /// Finishes the queued writes, which are never cancelled, and drops the store.
-    pub(crate) async fn close(mut self, now: Instant) {
+    pub(crate) async fn close(mut self, now: Instant) -> Self {
         poll_fn(|cx| {
             let has_failed = self.has_failed || self.poll(cx.waker(), now, &mut Recorder::default()).is_err();
             if has_failed || self.in_flight.is_none() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
+        self
     }
 }
 

@@ -16,7 +16,7 @@ use crate::storage::{RaftLogReader, RaftStateMachine};
 use crate::types::prefetch::prefetch;
 use crate::types::{LogId, TypeConfig};
 
-use super::applier::{AnyApplier, Applier, Call, Committed, Done, Job, Queued, Work};
+use super::applier::{AnyApplier, Applier, Call, Committed, Done, Job, Queued, Unsaved, Work};
 use super::digest::Capture;
 use super::fifo::Fifo;
 use super::offload::{Offload, Yields};
@@ -253,15 +253,20 @@ impl<C: TypeConfig> Machine<C> {
     }
 
     /// Drops the queued calls, whose writes fail as `Unknown`. Then waits for the call in flight, which is never
-    /// cancelled, and drops the state machine.
-    pub(crate) async fn close(mut self) {
+    /// cancelled, saves what is `unsaved`, and drops the state machine.
+    pub(crate) async fn close(mut self, unsaved: Option<Unsaved>) {
         self.queued = Fifo::new();
-        poll_fn(|cx| {
-            // Ignore errors: the node has already stopped, and keeps its first reason.
-            drop(self.poll_call(cx.waker()));
-            if self.in_flight.is_none() { Poll::Ready(()) } else { Poll::Pending }
+        // The node has already stopped, and keeps its first reason. But a state that has failed must not be saved.
+        let is_intact = poll_fn(|cx| {
+            let is_intact = self.poll_call(cx.waker()).is_ok();
+            if self.in_flight.is_none() { Poll::Ready(is_intact) } else { Poll::Pending }
         })
         .await;
+        if let Some(unsaved) = unsaved.filter(|_| is_intact && (&mut self.failed).now_or_never().is_none())
+            && let Some(applier) = self.applier.take()
+        {
+            drop(applier.start_work(Work::Save(unsaved)).await);
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::engine::{Apply, Dirty, Engine, Role};
 use crate::monitoring::leadership::LeadershipEvent;
-use crate::types::{LogId, TypeConfig};
+use crate::types::{Index, LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
     /// While `defers`, committed entries stay in the log, as if the state machine were busy. The driver must end that in time.
@@ -42,6 +42,15 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(super) fn withholds_entries(&self) -> bool {
         self.snapshots.installing.is_some() || !self.writes.is_done(self.writes.of_hard_state())
+    }
+
+    /// The last entry that the state machine may apply now.
+    pub(crate) fn applicable(&self) -> Index {
+        if self.withholds_entries() {
+            self.log.dispatched()
+        } else {
+            self.log.committed().min(self.log.stable())
+        }
     }
 
     /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called once per

@@ -335,6 +335,7 @@ impl<C: TypeConfig> Engine<C> {
     /// it. Periodic work is in [`tick`](Self::tick).
     pub(super) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
+        self.prepare_first_snapshots(now);
         // These transfers hold writes, and so do not wait for the next tick.
         if self.is_witness() || self.is_clock_ahead() {
             self.reconsider(now, None);

@@ -13,6 +13,7 @@ use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::pace::Pace;
 use crate::engine::policy::ReceivedReport;
 use crate::engine::protocol::leader::Context;
+use crate::engine::protocol::snapshot::first::FirstSnapshot;
 use crate::engine::{fingerprint, millis};
 use crate::monitoring::metrics::ProgressName;
 use crate::types::prefetch::prefetch_ends;
@@ -75,6 +76,8 @@ pub(in crate::engine) struct Progress {
     pub(super) log_read_time: Duration,
     /// Since when the latest snapshot transfer has waited for the local state machine. Each transfer starts with `None`.
     pub(in crate::engine) snapshot_delayed_since: Option<Instant>,
+    /// Settled once `matched` has grown.
+    pub(super) first_snapshot: FirstSnapshot,
     /// Set once the peer is removed, and never unset: until when the leader keeps replicating to it, so that it learns of its removal.
     pub(in crate::engine) removal_deadline: Option<Instant>,
 
@@ -96,8 +99,8 @@ fingerprint! { Progress {
     deadline: not_before, removal_deadline;
     part: liveness, quiescence;
     parts: report, log_read;
-    // These only choose among successors, and postpone membership changes or a repeated read.
-    nothing: catch_up, pace, log_read_time
+    // These only choose among successors, and postpone membership changes or a repeated read. Only the driver asks for first snapshots.
+    nothing: catch_up, pace, log_read_time, first_snapshot
 } }
 
 #[derive(Clone, Debug)]
@@ -292,6 +295,7 @@ impl Progress {
         if self.matched < matched {
             self.matched = matched;
             self.failures = 0;
+            self.first_snapshot = FirstSnapshot::Settled;
         }
         let mut result = Matched::default();
         while self.inflight.appends.front().is_some_and(|sent| sent.last <= matched)

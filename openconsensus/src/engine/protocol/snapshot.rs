@@ -1,6 +1,7 @@
 //! Snapshots: builds, recovery from a failed build or transfer, and the purge of the entries that a snapshot covers.
 
 mod backoff;
+pub(super) mod first;
 mod install;
 mod on_demand;
 
@@ -46,6 +47,8 @@ pub(in crate::engine) struct Snapshots<C: TypeConfig> {
     pub(in crate::engine) installing: Option<Box<Installing<C>>>,
     /// Set if the state machine makes its own state durable.
     on_demand: Option<Box<OnDemand>>,
+    /// An empty peer gets a [first] snapshot instead of the log.
+    starts_empty_peers: bool,
 }
 
 fingerprint! { Snapshots<C> {
@@ -53,8 +56,8 @@ fingerprint! { Snapshots<C> {
     past: since;
     part: backoff;
     parts: meta, building, installing;
-    // Only the built-in driver sets `on_demand`. `requested` only delays an automatic build, and `longest_build` a fault.
-    nothing: on_demand, requested, longest_build
+    // Only the built-in driver sets the first two. `requested` only delays an automatic build, and `longest_build` a fault.
+    nothing: on_demand, starts_empty_peers, requested, longest_build
 } }
 
 #[derive(Clone, Debug)]
@@ -84,6 +87,7 @@ impl<C: TypeConfig> Snapshots<C> {
             backoff: Backoff::default(),
             installing: None,
             on_demand: None,
+            starts_empty_peers: false,
         }
     }
 
@@ -129,8 +133,12 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     fn build_snapshot(&mut self, now: Instant, requests: Vec<RequestId>, is_kept: bool) {
-        let id = SnapshotId(self.next_id());
         let is_flush = requests.is_empty() && self.snapshots.on_demand.is_some();
+        self.begin_build(now, requests, is_flush, is_kept);
+    }
+
+    fn begin_build(&mut self, now: Instant, requests: Vec<RequestId>, is_flush: bool, is_kept: bool) {
+        let id = SnapshotId(self.next_id());
         self.snapshots.building = Some(Box::new(Building { id, since: now, requests, is_flush, is_kept }));
         self.snapshots.requested = self.log.applied().index;
         self.effects.snapshots.push(SnapshotEffect::Build { id });
@@ -204,6 +212,8 @@ impl<C: TypeConfig> Engine<C> {
             // The state has no later view than the current snapshot, which is as good as a new one.
             (self.snapshots.since, self.snapshots.backoff.not_before) = (now, None);
         }
+        // The build may be of an earlier view, such as the last flush. Another would then be no better.
+        self.settle_first_snapshots(self.snapshots.requested);
         for request in building.requests {
             self.reply(request, Reply::SnapshotBuilt(meta.clone()));
         }
@@ -215,6 +225,7 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.snapshots_failed += 1;
         self.snapshots.requested = 0;
         self.backoff_of(&building).extend(now, false);
+        self.settle_first_snapshots(Index::MAX);
         for request in building.requests {
             self.reply(request, Reply::SnapshotFailed(SnapshotError::Failed(error.clone())));
         }

@@ -34,12 +34,14 @@ impl State for Stock {
     }
 }
 
-async fn record(golden: &Path) {
+async fn record(golden: &Path, is_compacted: bool) {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::<Stock>::alone(dir.path()).await;
     node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await.unwrap();
     node.raft.write(("nut".into(), 5)).await.unwrap();
-    node.compact().await;
+    if is_compacted {
+        node.compact().await;
+    }
     node.raft.write(("bolt".into(), 4)).await.unwrap();
     node.raft.shutdown().await;
     write_image(&image(dir.path()), golden);
@@ -49,7 +51,7 @@ async fn record(golden: &Path) {
 async fn version_1_reads_and_writes_golden_bytes() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/1");
     if std::env::var_os("RECORD").is_some() && !golden.exists() {
-        record(&golden).await;
+        record(&golden, true).await;
     }
     let dir = restore(&image(&golden));
     let (log, mut state) = open::<Stock>(dir.path(), 1).unwrap();
@@ -65,6 +67,22 @@ async fn version_1_reads_and_writes_golden_bytes() {
     let retried = node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await;
     assert!(matches!(retried, Ok(3) | Err(openconsensus::WriteError::SessionOver)), "{retried:?}");
     assert_eq!(node.state().await.items, items);
+}
+
+#[tokio::test]
+async fn version_2_reads_and_writes_golden_bytes() {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/2");
+    if std::env::var_os("RECORD").is_some() && !golden.exists() {
+        record(&golden, false).await;
+    }
+    let new = tempfile::tempdir().unwrap();
+    drop(open::<Stock>(new.path(), 1).unwrap());
+    let [written, expected] = [new.path(), &golden].map(|dir| fs::read(dir.join("snapshot-store")).unwrap());
+    assert_eq!(written, expected);
+
+    let dir = restore(&image(&golden));
+    let items = BTreeMap::from([("bolt".into(), 7), ("nut".into(), 5)]);
+    assert_eq!(Node::<Stock>::alone(dir.path()).await.state().await.items, items);
 }
 
 #[tokio::test]

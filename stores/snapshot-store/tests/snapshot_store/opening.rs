@@ -97,11 +97,11 @@ async fn format_file_distinguishes_newer_corrupt_and_foreign_stores() {
     let dir = stopped(false).await;
     let (dir, path) = (dir.path(), dir.path().join("snapshot-store"));
     let mut bytes = fs::read(&path).unwrap();
-    bytes[28] = 2;
+    bytes[28] = 3;
     fs::write(&path, &bytes).unwrap();
     assert!(matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Damaged { .. }));
     fs::write(&path, [&bytes[..32], &crc32fast::hash(&bytes[..32]).to_le_bytes()].concat()).unwrap();
-    assert_mentions(rejected(dir, || open::<Map>(dir, 1)), "has version 2 of the snapshot store");
+    assert_mentions(rejected(dir, || open::<Map>(dir, 1)), "has version 3 of the snapshot store");
 
     fs::remove_file(&path).unwrap();
     assert!(matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. }));

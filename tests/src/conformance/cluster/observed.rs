@@ -151,6 +151,10 @@ impl<C: TypeConfig, S: RaftStateMachine<C>> RaftStateMachine<C> for Observed<C, 
         self.inner.machine().is_witness()
     }
 
+    fn avoids_replay(&self) -> bool {
+        self.inner.machine().avoids_replay()
+    }
+
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         let (building, history) = (self.inner.machine_mut().build_snapshot(), self.history.clone());
         let what = format!("the state machine of node {} built a snapshot", self.node);

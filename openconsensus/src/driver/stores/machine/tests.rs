@@ -55,6 +55,7 @@ impl Fixture {
         let applier = Applier {
             is_row_check_due: false,
             first_flush: None,
+            last_build: None,
             state_machine: fixture.state_machine.clone(),
             reader: fixture.log.clone(),
             applied: AppliedState::default(),
@@ -237,7 +238,7 @@ fn close_fails_queued_writes() {
     let fixture = Fixture::new(Config::default());
     let mut handles = fixture.apply(1..2);
     let machine = lock(&fixture.machine).take().unwrap();
-    fixture.runtime.run_until(machine.close()).unwrap();
+    fixture.runtime.run_until(machine.close(None)).unwrap();
     fixture.runtime.run();
     assert_eq!(poll_each(&mut handles), [Some(Err(WriteError::Unknown { log_id: LogId::new(1, 1) }))]);
     fixture.runtime.run_until(fixture.shared.tasks.ended()).unwrap();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crate::engine::protocol::leader::{Context, Leader};
 use crate::engine::protocol::membership::identity::address;
 use crate::engine::protocol::progress::{Matched, PendingLogRead, Progress, ProgressState};
+use crate::engine::protocol::snapshot::first::FirstSnapshot;
 use crate::engine::{LogRead, LogReadId, SnapshotEffect, SnapshotId};
 use crate::entries::Entries;
 use crate::message::{AppendResult, Body};
@@ -69,6 +70,9 @@ impl<C: TypeConfig> Leader<C> {
                     // If the logs match only before the purged entry, setting `next` to that entry triggers a snapshot.
                     let matching = cx.log.last_not_above(at, hint.term);
                     progress.probe_from(matching.map_or(purged, |id| id.index + 1));
+                    if hint.index == 0 && progress.first_snapshot == FirstSnapshot::Undecided {
+                        progress.first_snapshot = cx.first_snapshot(from);
+                    }
                 }
             }
             // `on_message` has already handled the term.
@@ -138,7 +142,8 @@ impl<C: TypeConfig> Context<'_, C> {
             return false;
         }
         let Some(window_bytes) = progress.window_bytes(now, self.config) else { return false };
-        let Some(prev) = self.log.log_id_at(next - 1) else {
+        let is_empty = progress.first_snapshot.is_after(0);
+        let Some(prev) = self.log.log_id_at(next - 1).filter(|_| !is_empty) else {
             self.send_snapshot(now, peer, progress);
             return false;
         };
@@ -200,8 +205,11 @@ impl<C: TypeConfig> Context<'_, C> {
         self.effects.reads.push(LogRead { id, range, bytes_max });
     }
 
-    /// Sends a snapshot to a peer that needs purged entries, unless the peer is unresponsive. A witness has no state for a full peer.
+    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is unresponsive. A witness has no state for a full peer.
     fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
+        if progress.first_snapshot.is_after(self.snapshots.stored().index) {
+            return;
+        }
         // If there is no readable snapshot, a new one is being built.
         let (membership, purged) = (self.log.membership(), self.log.purged().index);
         let Some(pending) = self.snapshots.sendable(purged, membership.is_witness(peer), now) else { return };

@@ -62,7 +62,7 @@ impl<C: TypeConfig> Snapshots<C> {
     }
 
     /// The last entry of the snapshot that the state machine can open, or [`LogId::ZERO`].
-    pub(super) fn stored(&self) -> LogId {
+    pub(in crate::engine::protocol) fn stored(&self) -> LogId {
         self.on_demand.as_ref().map_or(self.last, |on_demand| on_demand.stored.unwrap_or(LogId::ZERO))
     }
 

@@ -1,0 +1,222 @@
+//! A state machine that avoids a replay: the snapshots of a graceful stop and for an empty node, in virtual time.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::{join_all, pending};
+use openconsensus::{
+    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+};
+use openconsensus_memstore::kv::{Kv, Response};
+use openconsensus_memstore::{KvReader, MemLog, MemStateMachine};
+use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimApplication, SimCluster, SimOptions};
+use openconsensus_tests::{StateKind, put};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Builds {
+    #[default]
+    Work,
+    Fail,
+    Hang,
+}
+
+#[derive(Default)]
+struct Record {
+    builds: Builds,
+    /// The node of each call of `apply` for a command.
+    applied_by: Vec<u64>,
+}
+
+struct Volatile(KvApplication, Arc<Mutex<Record>>);
+
+struct Machine {
+    id: u64,
+    inner: MemStateMachine,
+    record: Arc<Mutex<Record>>,
+}
+
+impl SimApplication for Volatile {
+    type Types = Kv;
+    type Log = MemLog<Kv>;
+    type Machine = Machine;
+    type Reader = KvReader;
+    type State = usize;
+
+    fn open(&self, id: u64) -> (MemLog<Kv>, Machine, KvReader) {
+        let (log, inner, reader) = self.0.open(id);
+        (log, Machine { id, inner, record: self.1.clone() }, reader)
+    }
+
+    fn state(&self, reader: &KvReader) -> usize {
+        self.0.state(reader).len()
+    }
+
+    fn address(&self, id: u64) -> String {
+        self.0.address(id)
+    }
+}
+
+impl RaftStateMachine<Kv> for Machine {
+    async fn applied_state(&mut self) -> io::Result<AppliedState<Kv>> {
+        self.inner.applied_state().await
+    }
+
+    /// The even nodes stand for a wrapper that omits `avoids_replay`.
+    async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
+        let sessions = self.inner.sessions().await?;
+        Ok(if self.avoids_replay() { sessions } else { sessions.map(Sessions::avoiding_replay) })
+    }
+
+    fn avoids_replay(&self) -> bool {
+        self.id % 2 == 1
+    }
+
+    async fn apply(&mut self, batch: ApplyBatch<Kv>) -> io::Result<Vec<Response>> {
+        self.record.lock().unwrap().applied_by.extend(batch.commands().map(|_| self.id));
+        self.inner.apply(batch).await
+    }
+
+    fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Kv>>> {
+        match self.record.lock().unwrap().builds {
+            Builds::Work => self.inner.build_snapshot(),
+            Builds::Fail => Box::pin(async { Err(io::ErrorKind::StorageFull.into()) }),
+            Builds::Hang => Box::pin(pending()),
+        }
+    }
+
+    async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
+        self.inner.current_snapshot().await
+    }
+
+    async fn install_snapshot(&mut self, snapshot: Snapshot<Kv>) -> io::Result<()> {
+        self.inner.install_snapshot(snapshot).await
+    }
+}
+
+type Cluster = SimCluster<Volatile>;
+
+fn with_voters(seed: u64, voters: u64, test: impl AsyncFnOnce(&Sim, &Cluster)) {
+    let (sim, mut options) = (Sim::new(seed), SimOptions::default());
+    (options.config.snapshot_after_entries, options.config.log_keep_entries) = (None, 150);
+    sim.run(async {
+        let app = Volatile(KvApplication::new(StateKind::Volatile), Arc::default());
+        let cluster = SimCluster::of_voters(&sim, voters, options, app).await;
+        assert_eq!(cluster.leader().await, 1);
+        test(&sim, &cluster).await;
+    });
+}
+
+async fn write(cluster: &Cluster, keys: std::ops::Range<u64>) {
+    let leader = cluster.raft(1);
+    for outcome in join_all(keys.map(|key| leader.write(put(key.to_string(), "")))).await {
+        outcome.unwrap();
+    }
+}
+
+/// How many commands node `id` applies when it starts and catches up. It must then have `keys`.
+async fn applied_after_start(cluster: &Cluster, id: u64, keys: usize) -> usize {
+    cluster.app().1.lock().unwrap().applied_by.clear();
+    cluster.start(id).await;
+    if !cluster.raft(id).is_initialized() {
+        cluster.raft(1).add_learner(id, cluster.app().address(id), Some(HOUR)).await.unwrap();
+    }
+    cluster.until(HOUR, "all keys", || (cluster.state(id) == keys).then_some(())).await;
+    cluster.app().1.lock().unwrap().applied_by.iter().filter(|node| **node == id).count()
+}
+
+async fn leave(cluster: &Cluster, id: u64) {
+    cluster.raft(id).leave().await.unwrap();
+    cluster.stop(id).await;
+}
+
+#[test]
+fn graceful_stop_just_after_a_write_leaves_nothing_to_replay() {
+    for (seed, id) in (1..=12).zip([1, 2, 3].into_iter().cycle()) {
+        with_voters(seed, 3, async |_, cluster| {
+            write(cluster, 0..20).await;
+            leave(cluster, id).await;
+            assert_eq!(applied_after_start(cluster, id, 20).await, 0, "node {id}, seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn graceful_stop_applies_what_is_committed() {
+    with_voters(1, 3, async |_, cluster| {
+        cluster.machine_faults(3).slow_down_entries(Duration::from_millis(20));
+        for key in 0..100 {
+            write(cluster, key..key + 1).await;
+        }
+        assert!(cluster.state(3) < 50, "{} keys are applied", cluster.state(3));
+        leave(cluster, 3).await;
+        assert_eq!(applied_after_start(cluster, 3, 100).await, 0);
+    });
+}
+
+#[test]
+fn graceful_stop_saves_what_a_slow_apply_reaches_in_time() {
+    with_voters(1, 3, async |sim, cluster| {
+        cluster.machine_faults(3).slow_down_entries(Duration::from_millis(300));
+        for key in 0..100 {
+            write(cluster, key..key + 1).await;
+        }
+        let began = sim.elapsed();
+        leave(cluster, 3).await;
+        assert!(sim.elapsed() - began < Duration::from_secs(9), "{:?}", sim.elapsed() - began);
+        let applied = cluster.app().1.lock().unwrap().applied_by.iter().filter(|node| **node == 3).count();
+        assert!(applied < 100);
+        assert_eq!(applied_after_start(cluster, 3, 100).await, 100 - applied);
+    });
+}
+
+#[test]
+fn graceful_stop_ends_cleanly_if_the_build_fails_or_hangs() {
+    for builds in [Builds::Fail, Builds::Hang] {
+        with_voters(1, 3, async |sim, cluster| {
+            write(cluster, 0..20).await;
+            cluster.app().1.lock().unwrap().builds = builds;
+            let (began, leader) = (sim.elapsed(), cluster.raft(1));
+            let write_elsewhere = async {
+                sim.world().let_pass(Duration::from_millis(100)).await;
+                cluster.raft(2).write(put("0", "")).await.unwrap();
+                assert!(sim.elapsed() - began < Duration::from_millis(200), "the build delays the transfer");
+            };
+            assert!(futures::join!(leader.leave(), write_elsewhere).0.unwrap().is_some());
+            assert!(sim.elapsed() - began < Duration::from_secs(9), "{builds:?}");
+            cluster.stop(1).await;
+            assert!(20 <= applied_after_start(cluster, 1, 20).await);
+        });
+    }
+}
+
+#[test]
+fn empty_node_starts_from_a_snapshot_of_all_that_the_leader_has_applied() {
+    with_voters(1, 3, async |_, cluster| {
+        assert_eq!(cluster.metrics(1).counters.snapshots_built, 0, "a bootstrap needs none");
+        write(cluster, 0..10).await;
+        assert_eq!(applied_after_start(cluster, 4, 10).await, 0);
+        write(cluster, 10..20).await;
+        assert_eq!(applied_after_start(cluster, 5, 20).await, 0);
+    });
+}
+
+#[test]
+fn empty_node_gets_the_stored_snapshot_or_the_log_if_no_build_succeeds() {
+    for builds in [Builds::Fail, Builds::Hang] {
+        for has_snapshot in [false, true] {
+            with_voters(1, 1, async |_, cluster| {
+                write(cluster, 0..10).await;
+                if has_snapshot {
+                    cluster.raft(1).snapshot().await.unwrap();
+                }
+                write(cluster, 10..20).await;
+                cluster.app().1.lock().unwrap().builds = builds;
+                let expected = if has_snapshot { 10 } else { 20 };
+                assert_eq!(applied_after_start(cluster, 2, 20).await, expected, "{builds:?}");
+            });
+        }
+    }
+}
