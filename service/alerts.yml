@@ -145,7 +145,7 @@ groups:
           description: 'The cluster may not survive the loss of another node. Remedy: {{ $labels.remedy }}.'
       - alert: %Name%NodeUnhealthy
         # A stalled or slow disk, failing snapshots, slow commits, a wrong address, and any other fault that has no rule of its own.
-        expr: max_over_time(%prefix%:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost|disk_full"}[1m])
+        expr: max_over_time(%prefix%:node_fault{fault!~"apply_.*|log_lagging|unreachable|data_lost|disk_full|diverged"}[1m])
         for: 2m
         labels:
           severity: warning

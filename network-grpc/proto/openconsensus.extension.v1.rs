@@ -108,4 +108,7 @@ pub struct CompareVerdict {
     pub number: u64,
     #[prost(bool, tag = "2")]
     pub has_diverged: bool,
+    /// Replicas differ, and no state has a majority.
+    #[prost(bool, tag = "3")]
+    pub has_no_majority: bool,
 }

@@ -319,7 +319,7 @@ pub enum WriteError<C: TypeConfig> {
         reason: String,
     },
     /// Never applied: a [`Session`](crate::Session) cannot write through this node, which is a witness, was removed or has lost its data.
-    /// Write at another node.
+    /// Any write gets this on a node that has [diverged](crate::guide::comparing#when-replicas-differ). Write at another node.
     #[error("{reason}; write at the leader{} or another member", node_in_brackets(leader))]
     WrongNode {
         /// Which of those applies.
@@ -398,6 +398,9 @@ pub enum ReadError<C: TypeConfig> {
     /// This node is a [witness](crate::Witness). Read at another node.
     #[error("this node is a witness, which has no state; read at another node")]
     Witness,
+    /// A [comparison](crate::guide::comparing#when-replicas-differ) has found this node's state to differ. Read at another node.
+    #[error("this node's state differs from that of other replicas; read at another node")]
+    Diverged,
 }
 
 /// A failed bootstrap. Nothing was written, except with `Incomplete` and possibly `Fatal`.
@@ -487,6 +490,12 @@ pub enum SnapshotError {
     /// The node has stopped.
     #[error(transparent)]
     Fatal(#[from] Fatal),
+    /// Only from [`open_snapshot`](crate::Raft::open_snapshot): a [comparison](crate::guide::comparing#when-replicas-differ) has found
+    /// this node's state to differ.
+    #[error(
+        "this node's state differs from that of other replicas; back up another node, or clear the verdict to keep this state"
+    )]
+    Diverged,
 }
 
 /// An error from [`Raft::purge_log`](crate::Raft::purge_log). Nothing was purged.

@@ -55,6 +55,9 @@ pub enum HealthFault {
     SnapshotStalled,
     /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
     InstallStalled,
+    /// A [comparison](crate::guide::comparing#when-replicas-differ) has found its state to differ, so it serves no reads. Its leader
+    /// sees this only if a majority has another state.
+    Diverged,
 }
 
 impl HealthFault {
@@ -74,6 +77,7 @@ impl HealthFault {
         Self::LogReadStalled,
         Self::SnapshotStalled,
         Self::InstallStalled,
+        Self::Diverged,
     ];
 
     /// A stable name for metric labels and JSON, such as `apply_stalled`.
@@ -93,6 +97,7 @@ impl HealthFault {
             Self::LogReadStalled => "log_read_stalled",
             Self::SnapshotStalled => "snapshot_stalled",
             Self::InstallStalled => "install_stalled",
+            Self::Diverged => "diverged",
         }
     }
 
@@ -122,6 +127,9 @@ impl HealthFault {
             }
             Self::SnapshotStalled | Self::InstallStalled => {
                 "check what that call waits for, then restart it; if the call is only slow, raise snapshot_install_timeout_ms"
+            }
+            Self::Diverged => {
+                "keep its data, and compare the replicas again; replace it if the majority is right, or else clear the verdict"
             }
         }
     }
@@ -154,6 +162,7 @@ impl fmt::Display for HealthFault {
                 "a call of `build_snapshot`, `make_durable` or `current_snapshot` has not returned"
             }
             Self::InstallStalled => "a call of `install_snapshot` has not returned",
+            Self::Diverged => "its state differed from that of other replicas at the last comparison",
         })
     }
 }

@@ -622,6 +622,8 @@ pub struct PauseRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetLeaderRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClearDivergenceRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfigRequest {
     /// New values, keyed by the option names of `serve`. May be empty.

@@ -43,8 +43,8 @@ pub use commands::{AdminCommand, CompletionsArgs, RepairCommand, completions};
 pub use compare::{CompareArgs, compare};
 #[doc(hidden)]
 pub use control::{
-    CampaignArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs, SnapshotArgs, campaign,
-    config, elections, forget_leader, heartbeats, purge, snapshot,
+    CampaignArgs, ClearDivergenceArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs,
+    SnapshotArgs, campaign, clear_divergence, config, elections, forget_leader, heartbeats, purge, snapshot,
 };
 #[doc(hidden)]
 pub use data::{Position, QueryArgs, SubscribeArgs, WriteArgs, query, subscribe, write};

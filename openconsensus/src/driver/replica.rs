@@ -46,7 +46,7 @@ use crate::error::Fatal;
 use crate::load::Overload;
 use crate::message::Message;
 use crate::sync::clock::within;
-use crate::sync::{Reasons, TaskGuard};
+use crate::sync::{Reasons, TaskGuard, lock};
 use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{GroupId, TypeConfig};
 
@@ -134,6 +134,10 @@ impl<C: TypeConfig> Replica<C> {
     ) -> Self {
         let now = shared.clock.now();
         let presence = context.as_ref().map(Presence::new);
+        if engine.has_diverged() {
+            *lock(&shared.has_diverged) = Some(true);
+            shared.is_state_suspect.store(true, Ordering::SeqCst);
+        }
         Self {
             hosted: context.zip(presence),
             waker: shared.signal.clone().into(),

@@ -15,7 +15,8 @@ impl<C: TypeConfig> Engine<C> {
     /// The health of this node and, if it leads, of its peers.
     pub fn health(&self, now: Instant) -> Health<C> {
         let mut health = self.policy.health(&self.node_view(now));
-        health.own.fault = self.loss_fault().or(health.own.fault);
+        let diverged = self.is_state_suspect().then_some(HealthFault::Diverged);
+        health.own.fault = self.loss_fault().or(diverged).or(health.own.fault);
         health
     }
 

@@ -6,6 +6,7 @@
 mod apply;
 pub(super) mod boundary;
 pub(super) mod collect;
+mod divergence;
 mod driver_messages;
 pub(super) mod election;
 mod failure;
@@ -107,6 +108,8 @@ pub struct Engine<C: TypeConfig> {
     logged_rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
     /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store since.
     is_loss_revealed: bool,
+    /// The term in which a comparison has found this follower to differ, but no majority.
+    disputed_in: Option<Term>,
     /// Replies that wait for a write to become durable.
     held_replies: Vec<HeldReply<C>>,
     /// The latest id given to a campaign, log read, snapshot or forwarded request. Ids expose stale responses.
@@ -155,10 +158,10 @@ fingerprint! { Engine<C> {
     part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
-    // Ids count up from `process`. Only the driver checks schemas and codecs, and defers applies.
+    // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies and compares states.
     // A revealed loss is only reported. No model removes enough members for their order to matter.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in
 } }
 
 /// Why the driver should queue writes for now.
@@ -264,6 +267,7 @@ impl<C: TypeConfig> Engine<C> {
             rejected_sender: None,
             logged_rejected_sender: None,
             is_loss_revealed: false,
+            disputed_in: None,
             held_replies: Vec::new(),
             timers: Timers::default(),
             rng,

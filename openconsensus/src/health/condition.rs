@@ -120,6 +120,11 @@ impl PeerCondition {
         self.is_witness
     }
 
+    /// Whether its latest report says that a majority has [another state](HealthFault::Diverged). That stays true while it is unreachable.
+    pub fn has_diverged(&self) -> bool {
+        self.reported_fault() == Some(HealthFault::Diverged)
+    }
+
     /// Why it does not lead, if it is a voter with a higher priority than the leader.
     pub fn priority_wait(&self) -> Option<PriorityWait> {
         self.priority_wait
@@ -206,19 +211,19 @@ impl PeerCondition {
 
     /// Whether it has reported no fault that would keep it from serving clients.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_prompt() && self.reported_fault() != Some(HealthFault::DiskFull)
+        self.is_prompt() && !self.has_diverged() && self.reported_fault() != Some(HealthFault::DiskFull)
     }
 
     /// Whether it is a full node that could lead at once, and without delaying clients.
     pub(crate) fn is_fit(&self) -> bool {
         let keeps_up = self.lag == Lag::None && self.applies == Applies::Promptly;
-        !self.is_witness && self.is_reachable() && self.is_prompt() && keeps_up
+        !self.is_witness && self.is_reachable() && self.is_prompt() && !self.has_diverged() && keeps_up
     }
 
     /// How well it could lead. Greater is better, and earlier parts weigh more.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
-        let is_healthy = (self.is_prompt(), self.is_healthy(), !self.is_clock_ahead);
+        let is_healthy = (!self.has_diverged(), self.is_prompt(), self.is_healthy(), !self.is_clock_ahead);
         // A report has no room for both a fault and a pause, so a voter with any fault may be paused too.
         let is_wanted = (!self.has_paused_elections, !self.is_outpaced, self.reported_fault().is_none());
         let keeps_up = (is_healthy, self.applies == Applies::Promptly, self.lag == Lag::None, is_wanted);
@@ -280,6 +285,7 @@ impl PeerCondition {
                 "stalled" => peer.report = reporting(Some(HealthFault::ApplyStalled), 5000),
                 "deposed" => peer.report = reporting(Some(HealthFault::CommitSlow), 0),
                 "unbuilt" => peer.report = reporting(Some(HealthFault::SnapshotFailing), 0),
+                "diverged" => peer.report = reporting(Some(HealthFault::Diverged), 0),
                 "full" => peer.report = reporting(Some(HealthFault::DiskFull), 0),
                 _ => panic!("unknown word {word}"),
             }
@@ -350,6 +356,7 @@ mod tests {
             "replaying preferred",
             "full",
             "stalled",
+            "diverged preferred",
             "failing",
             "far",
             "silent",

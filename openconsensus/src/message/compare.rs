@@ -27,12 +27,17 @@ pub enum Compare {
         /// The progress of that request.
         status: DigestStatus,
     },
-    /// The leader reports the result, for the member's metrics.
+    /// The leader reports whether the member has the state of the majority.
     Verdict {
         /// As in the request.
         number: u64,
         /// Whether the member's state has diverged.
         has_diverged: bool,
+    },
+    /// The leader reports that replicas differ, and no state has a majority.
+    NoMajority {
+        /// As in the request.
+        number: u64,
     },
 }
 

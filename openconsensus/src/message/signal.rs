@@ -42,7 +42,7 @@ const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 const PAUSED: u64 = 1 << TIME_BITS;
 
 /// The faults that a report can carry. The order is part of the wire format.
-const FAULTS: [HealthFault; 7] = [
+const FAULTS: [HealthFault; 8] = [
     HealthFault::DiskStalled,
     HealthFault::DiskSlow,
     HealthFault::ApplyStalled,
@@ -50,6 +50,7 @@ const FAULTS: [HealthFault; 7] = [
     HealthFault::SnapshotFailing,
     HealthFault::CommitSlow,
     HealthFault::DiskFull,
+    HealthFault::Diverged,
 ];
 
 #[derive(Clone, Debug)]

@@ -178,7 +178,7 @@ impl<C: TypeConfig> Raft<C> {
         {
             // A follower may not know yet that the latest acknowledged writes are committed.
             let timeout = Duration::from_millis(self.shared().config().election_timeout_ms_max());
-            drop(within(&*self.shared().clock, timeout, self.catch_up()).await);
+            drop(within(&*self.shared().clock, timeout, self.read_latest(false)).await);
         }
         self.shutdown().await;
         successor
@@ -228,10 +228,12 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// As for [`snapshot`](Self::snapshot). Also [`SnapshotError::Failed`] if this node has not applied and
     /// flushed `upto`, or if the snapshot is unreadable, in which case a retry builds another.
+    /// [`SnapshotError::Diverged`] if its state differs from that of other replicas.
     pub async fn open_snapshot(&self, upto: Index) -> Result<Snapshot<C>, SnapshotError> {
         if self.is_witness() {
             return Err(SnapshotError::Failed(AnyError::error("this node is a witness, which has no state")));
         }
+        self.check_state().map_err(|_| SnapshotError::Diverged)?;
         let mut last = self.request_snapshot().await?.last;
         if last.index < upto {
             // The call joined a build that was already running. The next build covers everything applied so far.
@@ -247,6 +249,7 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::OpenSnapshot(reader))?;
         let opened = self.shared().explaining("the opening of a snapshot", Awaited::Stores, opened).await;
         let opened = opened.map_err(|_stopped| self.shared().reason())?;
+        self.check_state().map_err(|_| SnapshotError::Diverged)?;
         opened.map_err(|error| {
             // Otherwise an idle node would offer this snapshot again.
             let input = Input::SnapshotUnreadable { id: NO_TRANSFER, last: Some(last) };

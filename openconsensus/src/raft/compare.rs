@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use crate::driver::{Awaited, CompareCall, Event};
-use crate::error::CompareError;
+use crate::error::{CompareError, Fatal};
 use crate::sync::clock::deadline_after;
 use crate::types::TypeConfig;
 use crate::types::compare::Comparison;
@@ -17,7 +17,8 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// Every member captures its state at the leader's last index, and computes a
     /// [digest](crate::RaftStateMachine::state_digest) of it while writes continue. Each then shows the result in
-    /// [`has_diverged`](crate::MetricsWatch::has_diverged). A member that is down, or has not finished within `timeout`, is reported
+    /// [`has_diverged`](crate::MetricsWatch::has_diverged), and one that differs
+    /// [stops serving](crate::guide::comparing#when-replicas-differ). A member that is down, or has not finished within `timeout`, is reported
     /// as not compared. See [the guide](crate::guide::comparing).
     ///
     /// Concurrent calls share one comparison, which is abandoned if all of them are cancelled.
@@ -32,5 +33,17 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::Compare(Box::new(CompareCall { deadline, reply })))?;
         let comparison = self.shared().explaining("a comparison", Awaited::Digests, comparison).await;
         comparison.unwrap_or_else(|_| Err(self.shared().reason().into()))
+    }
+
+    /// Clears the verdict that this node has [diverged](crate::guide::comparing#when-replicas-differ), so that it serves its state
+    /// again, and accepts a snapshot that replaces it. A later comparison may repeat the verdict.
+    ///
+    /// # Errors
+    ///
+    /// The node has stopped.
+    pub async fn clear_divergence(&self) -> Result<(), Fatal> {
+        let (reply, cleared) = oneshot::channel();
+        self.push(Event::ClearDivergence(reply))?;
+        cleared.await.map_err(|_| self.shared().reason())
     }
 }

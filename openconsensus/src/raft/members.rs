@@ -248,13 +248,16 @@ impl<C: TypeConfig> Raft<C> {
     /// Returns the index of a linearizable read, and the metrics after it. They include every committed
     /// membership change and none that was truncated.
     async fn metrics_after_read(&self) -> Result<(Index, Arc<RaftMetrics<C>>), ChangeMembershipError<C>> {
-        match self.catch_up().await {
+        match self.read_latest(false).await {
             // A new membership is published at once, before it is applied, so these metrics have it.
             Ok(index) => Ok((index, self.metrics().latest())),
             Err(ReadError::Fatal(fatal)) => Err(fatal.into()),
-            Err(ReadError::NotConfirmed { .. } | ReadError::Behind { .. } | ReadError::Witness) => {
-                Err(not_leader(&self.metrics().latest()))
-            }
+            Err(
+                ReadError::NotConfirmed { .. }
+                | ReadError::Behind { .. }
+                | ReadError::Witness
+                | ReadError::Diverged,
+            ) => Err(not_leader(&self.metrics().latest())),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Reads and their consistency levels.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -55,18 +56,21 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// [`ReadError::NotConfirmed`] if no leader confirms the read within
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), or [`ReadError::Behind`] if this node lags. Reads are
-    /// always safe to retry. A witness returns [`ReadError::Witness`].
+    /// always safe to retry. A witness returns [`ReadError::Witness`], and a node whose state differs [`ReadError::Diverged`].
     pub async fn read_with(&self, freshness: Freshness) -> Result<Index, ReadError<C>> {
         if self.is_witness() {
             return Err(ReadError::Witness);
         }
-        match freshness {
+        self.check_state()?;
+        let index = match freshness {
             Freshness::Latest => self.read_latest(false).await,
             Freshness::LatestByLease => self.read_latest(true).await,
             Freshness::Entry(index) => self.submit_read(|reader| Event::ReadEntry { reader, index }).await,
             Freshness::Within(age) => self.read_within(age).await,
             Freshness::Local => self.applied(),
-        }
+        }?;
+        // The verdict may have arrived meanwhile.
+        self.check_state().map(|()| index)
     }
 
     /// Like [`read`](Self::read), but also succeeds on a witness. Use it to check that a node has a leader and has caught up, never before
@@ -76,15 +80,28 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// As for [`read_with`](Self::read_with).
     pub async fn catch_up(&self) -> Result<Index, ReadError<C>> {
+        self.check_state()?;
         self.read_latest(false).await
     }
 
-    async fn read_latest(&self, by_lease: bool) -> Result<Index, ReadError<C>> {
+    /// Fails if a comparison has found the local state to differ.
+    pub(super) fn check_state(&self) -> Result<(), ReadError<C>> {
+        if self.shared().is_state_suspect.load(Ordering::SeqCst) && !self.has_stopped() {
+            return Err(ReadError::Diverged);
+        }
+        Ok(())
+    }
+
+    /// Also succeeds if the state differs, so the caller must not read that.
+    pub(super) async fn read_latest(&self, by_lease: bool) -> Result<Index, ReadError<C>> {
         let since = self.shared().clock.now();
         self.submit_read(|reader| Event::Read { reader, by_lease, since }).await
     }
 
-    async fn submit_read(&self, event: impl FnOnce(Reader<C>) -> Event<C>) -> Result<Index, ReadError<C>> {
+    pub(super) async fn submit_read(
+        &self,
+        event: impl FnOnce(Reader<C>) -> Event<C>,
+    ) -> Result<Index, ReadError<C>> {
         let (reader, index) = oneshot::channel();
         self.push(event(reader))?;
         index.await.unwrap_or_else(|_| Err(self.shared().reason().into()))

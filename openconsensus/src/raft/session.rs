@@ -94,7 +94,7 @@ impl<C: TypeConfig> Session<C> {
     /// # Errors
     ///
     /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::WrongNode`] on a
-    /// witness, on a removed node, and after the stall timeout on one that has lost its data. [`WriteError::Unknown`] means that
+    /// witness, on a removed or diverged node, and after the stall timeout on one that has lost its data. [`WriteError::Unknown`] means that
     /// an attempt may have committed and no retry can tell: this node has stopped or is no longer a member, the session expired, or its
     /// stored response is discarded or unreadable. With [`forward_writes`](crate::Config::forward_writes) off,
     /// another node taking over also causes `Unknown` or `NotLeader`.

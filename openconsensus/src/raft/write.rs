@@ -11,7 +11,7 @@ use crate::driver::{BatchResponse, EnqueueError, EnqueueMode, Event, Recall, Res
 use crate::error::WriteError;
 use crate::types::{Commands, Condition, Index, IntoIter, LogId, SessionWrite, TypeConfig};
 
-use super::{Freshness, Raft};
+use super::Raft;
 
 impl<C: TypeConfig> Raft<C> {
     /// Replicates a command and returns its response once this node has applied it.
@@ -251,7 +251,7 @@ impl<C: TypeConfig> Raft<C> {
         writes: Vec<Option<SessionWrite>>,
     ) -> Result<Option<Vec<C::Response>>, WriteError<C>> {
         let unknown = || WriteError::Unknown { log_id: LogId::ZERO };
-        self.read_with(Freshness::Entry(last)).await.map_err(|_| unknown())?;
+        self.submit_read(|reader| Event::ReadEntry { reader, index: last }).await.map_err(|_| unknown())?;
         let (reply, recalled) = oneshot::channel();
         self.push(Event::Recall(Recall { writes, reply })).map_err(|_| unknown())?;
         let mut recalled = recalled.await.map_err(|_| unknown())?.into_iter();

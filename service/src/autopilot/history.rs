@@ -41,6 +41,12 @@ fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -
     let own = (id == metrics.id).then(|| (health.own().fault, true));
     match own.or_else(|| health.condition(id).map(|peer| (peer.fault(), peer.is_current()))) {
         Some((None, true)) => Status::Healthy(Duration::ZERO),
+        // Its state may be the only good one, so only an operator replaces it.
+        Some((Some(HealthFault::Unreachable), _))
+            if health.condition(id).is_some_and(|peer| peer.has_diverged()) =>
+        {
+            Status::Sick
+        }
         Some((Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress), _)) => {
             Status::Down(Duration::ZERO)
         }

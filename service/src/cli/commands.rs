@@ -3,8 +3,9 @@
 use clap::{Args, Subcommand};
 
 use super::{
-    BackupArgs, CampaignArgs, CompareArgs, ConfigArgs, ForgetLeaderArgs, LogArgs, MemberArgs, PauseArgs,
-    PurgeArgs, RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs, ZonesArgs,
+    BackupArgs, CampaignArgs, ClearDivergenceArgs, CompareArgs, ConfigArgs, ForgetLeaderArgs, LogArgs,
+    MemberArgs, PauseArgs, PurgeArgs, RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs,
+    ZonesArgs,
 };
 use crate::process::outcome::{Exit, Result, say};
 use crate::{Program, Store, alerts};
@@ -21,6 +22,8 @@ pub enum AdminCommand<P: Program> {
     Transfer(TransferArgs<P>),
     /// Check that all members have the same state
     Compare(CompareArgs<P>),
+    /// Let a node that has diverged serve its state again
+    ClearDivergence(ClearDivergenceArgs<P>),
     /// Build a snapshot on a node
     Snapshot(SnapshotArgs<P>),
     /// Purge the log of a node up to its latest snapshot or flush: for a disk that is nearly full
@@ -63,6 +66,7 @@ impl<P: Program> AdminCommand<P> {
             Self::Elections(args) => super::elections(args).await,
             Self::Heartbeats(args) => super::heartbeats(args).await,
             Self::Config(args) => super::config(args).await,
+            Self::ClearDivergence(args) => super::clear_divergence(args).await,
             Self::ForgetLeader(args) => super::forget_leader(args).await,
             #[cfg(feature = "certs")]
             Self::Certs(args) => super::certs(&args),

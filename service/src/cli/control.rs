@@ -1,4 +1,4 @@
-//! The commands that control one node: `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`, `forget-leader` and
+//! The commands that control one node: `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`, `forget-leader`, `clear-divergence` and
 //! `config`.
 
 use clap::{Args, Subcommand};
@@ -81,6 +81,13 @@ impl<P: Program> PauseArgs<P> {
 /// `forget-leader`.
 #[derive(Clone, Debug, Args)]
 pub struct ForgetLeaderArgs<P: Program> {
+    #[command(flatten)]
+    node: NodeArgs<P>,
+}
+
+/// `clear-divergence`.
+#[derive(Clone, Debug, Args)]
+pub struct ClearDivergenceArgs<P: Program> {
     #[command(flatten)]
     node: NodeArgs<P>,
 }
@@ -168,6 +175,15 @@ pub async fn forget_leader<P: Program>(args: ForgetLeaderArgs<P>) -> Result<Exit
     args.node.run(Action::ForgetLeader).await
 }
 
+/// Clears the verdict that a node has diverged.
+///
+/// # Errors
+///
+/// Those of the client.
+pub async fn clear_divergence<P: Program>(args: ClearDivergenceArgs<P>) -> Result<Exit> {
+    args.node.run(Action::ClearDivergence).await
+}
+
 /// Shows or changes a node's timeouts, limits and log filter.
 ///
 /// # Errors
@@ -188,6 +204,7 @@ enum Action {
     PauseElections(bool),
     PauseHeartbeats(bool),
     ForgetLeader,
+    ClearDivergence,
     Configure(Vec<(String, String)>),
 }
 
@@ -240,6 +257,13 @@ impl Action {
                 admin.forget_leader(node).await?;
                 let text = format!("{node} has forgotten its leader, and may vote for any candidate");
                 (text, json!({ "forgotten": true }))
+            }
+            Self::ClearDivergence => {
+                admin.clear_divergence(node).await?;
+                (
+                    format!("{node} serves its state, unless a later comparison finds it diverged"),
+                    json!({ "cleared": true }),
+                )
             }
             Self::Configure(changes) => {
                 let values = admin.configure(node, changes.into_iter().collect()).await?;

@@ -72,6 +72,21 @@ impl Admin {
         .map(drop)
     }
 
+    /// Clears the verdict that the node at `endpoint` has diverged, so that it serves its state again. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// `Unavailable` if it does not respond.
+    pub async fn clear_divergence(&self, endpoint: &str) -> Result<(), ClientError> {
+        self.admin_call::<proto::DoneResponse>(
+            self.plan(Target::Once(endpoint), Safety::LongRead),
+            "ClearDivergence",
+            proto::ClearDivergenceRequest {},
+        )
+        .await
+        .map(drop)
+    }
+
     /// Changes the timeouts, limits and log filter of the node at `endpoint` until it restarts, and returns all
     /// settings. The keys are the option names of `serve`, and `changes` may be empty. Idempotent.
     ///

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use openconsensus::HealthFault;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -79,6 +80,9 @@ pub(super) async fn check_ready(
         return Err(format!("the node has stopped: {fatal}"));
     }
     discovery.gate().check()?;
+    if let Some(fault @ HealthFault::Diverged) = raft.health().own().fault {
+        return Err(format!("the node serves no reads: {fault}"));
+    }
     let deadline = Instant::now() + READY_TIMEOUT;
     let (tls_error, is_current, links) = tokio::join!(
         timeout_at(deadline, tls_error(tls)),

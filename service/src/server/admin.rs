@@ -55,6 +55,7 @@ pub(crate) const RESTRICTED: &[&str] = &[
     "PauseElections",
     "PauseHeartbeats",
     "ForgetLeader",
+    "ClearDivergence",
     "Config",
     "SetZones",
     "SetCommitZones",
@@ -297,6 +298,11 @@ impl AdminCalls {
         self.counted("forget_leader", proto::DoneResponse { failure })
     }
 
+    pub(super) async fn clear_divergence(&self) -> proto::DoneResponse {
+        let failure = self.raft.clear_divergence().await.err().map(IntoFailure::into_failure);
+        self.counted("clear_divergence", proto::DoneResponse { failure })
+    }
+
     pub(super) async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
         let changed = self.settings.change_with(request.changes, &|config| self.raft.reconfigure(config));
         let failure = changed.err().map(refused);
@@ -330,6 +336,7 @@ impl Methods for AdminCalls {
             "PauseElections" => unary(&self.pause_elections(decode(request)?).await),
             "PauseHeartbeats" => unary(&self.pause_heartbeats(decode(request)?).await),
             "ForgetLeader" => unary(&self.forget_leader().await),
+            "ClearDivergence" => unary(&self.clear_divergence().await),
             "Config" => unary(&self.config(decode(request)?).await),
             _ => return Err(unknown_method(method)),
         })

@@ -62,6 +62,7 @@ pub(crate) trait UntypedRaft: Send + Sync {
     fn open_snapshot(&self, upto: Index) -> BoxFuture<'_, Result<Snapshot<Untyped>, SnapshotError>>;
     fn purge_log(&self, upto: Index) -> BoxFuture<'_, Result<LogId, PurgeError>>;
     fn forget_leader(&self) -> BoxFuture<'_, Result<(), ForgetLeaderError>>;
+    fn clear_divergence(&self) -> BoxFuture<'_, Result<(), Fatal>>;
     fn force_campaign(&self) -> Result<(), Fatal>;
     fn pause_elections(&self, paused: bool) -> Result<(), Fatal>;
     fn pause_heartbeats(&self, paused: bool) -> Result<(), Fatal>;
@@ -189,6 +190,10 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
 
     fn forget_leader(&self) -> BoxFuture<'_, Result<(), ForgetLeaderError>> {
         Box::pin(self.forget_leader())
+    }
+
+    fn clear_divergence(&self) -> BoxFuture<'_, Result<(), Fatal>> {
+        Box::pin(self.clear_divergence())
     }
 
     fn force_campaign(&self) -> Result<(), Fatal> {

@@ -135,7 +135,7 @@ impl IntoFailure for SnapshotError {
     fn into_failure(self) -> Failure {
         let kind = match &self {
             Self::Empty => Kind::Refused,
-            Self::Installing => Kind::NotReady,
+            Self::Installing | Self::Diverged => Kind::NotReady,
             // The Rust type of the cause means nothing to an operator.
             Self::Failed(cause) => return failed(Self::Failed(cause.clone().with_type(None::<&str>))),
             Self::Fatal(_) => Kind::Stopped,

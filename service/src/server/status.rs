@@ -86,7 +86,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
         Err(Unmeasured::TimedOut) => {}
     }
     let own = status.health.get_or_insert_default();
-    faults.extend(own.fault.take());
+    faults.extend(own.fault.take().filter(|fault| fault.name != openconsensus::HealthFault::Diverged.name()));
     let clock_skew_ms = raft.clock_skew_ms();
     faults.extend(clock_skew_ms.and_then(faults::clock_ahead));
     own.fault = faults.first().cloned();

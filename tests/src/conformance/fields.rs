@@ -259,7 +259,7 @@ enums! {
         TimedOut { target }, Declined { target },
     };
     Rest { Offered { round, last }, Begun { round, last }, Over {}, Beat { process }, };
-    Compare { Request { number, index }, Status { number, schema, status }, Verdict { number, has_diverged }, } else Self::eq;
+    Compare { Request { number, index }, Status { number, schema, status }, Verdict { number, has_diverged }, NoMajority { number }, } else Self::eq;
     MembershipChange<C> where C: TypeConfig { Set { voters, nodes }, } else Self::eq;
     Result<LogId, Box<ChangeMembershipError<C>>> where C: TypeConfig { Ok { 0 }, Err { 0 }, };
     ChangeMembershipError<C> where C: TypeConfig {

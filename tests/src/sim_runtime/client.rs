@@ -52,7 +52,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             };
             match self.write_at(id, command.clone(), timeout).await {
                 Ok(response) => return Outcome::Applied(response),
-                Err(WriteError::NotLeader { leader: hint }) => {
+                Err(WriteError::NotLeader { leader: hint } | WriteError::WrongNode { leader: hint, .. }) => {
                     leader = hint.map(|hint| hint.id).filter(|hint| *hint != id);
                     world.let_pass(RETRY_DELAY).await;
                 }

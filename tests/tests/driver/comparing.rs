@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{join, join_all};
 use openconsensus::{
-    AppliedState, ApplyBatch, AsyncRuntime, BoxFuture, CompareError, Comparison, Entry, NoDigest, Payload,
-    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, StateDigest,
+    AppliedState, ApplyBatch, AsyncRuntime, BoxFuture, CompareError, Comparison, Entry, Freshness,
+    HealthFault, NoDigest, Payload, RaftStateMachine, ReadError, Sessions, Snapshot, SnapshotError,
+    SnapshotMeta, StateDigest, TransferError, WriteError,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_memstore::{KvReader, MemGroups, MemLog, MemStateMachine};
@@ -133,7 +134,7 @@ async fn cluster(sim: &Sim, voters: u64) -> SimCluster<Skewed> {
     let app =
         Skewed { stores: KvApplication::new(StateKind::Persistent), views: Arc::default(), filled: None };
     let mut options = SimOptions::default();
-    // A snapshot from the leader would replace a diverged state.
+    // A snapshot from the leader would replace a state that is not yet known to differ.
     options.config.snapshot_after_entries = None;
     let cluster = SimCluster::of_voters(sim, voters, options, app).await;
     assert_eq!(cluster.leader().await, 1);
@@ -141,8 +142,35 @@ async fn cluster(sim: &Sim, voters: u64) -> SimCluster<Skewed> {
 }
 
 async fn compare_after(cluster: &SimCluster<Skewed>, key: &str, value: &str) -> Comparison<Kv> {
-    cluster.raft(1).write(put(key, value)).await.unwrap();
-    cluster.raft(1).compare_replicas(Duration::from_secs(3)).await.unwrap()
+    let leader = cluster.raft(cluster.leader().await);
+    leader.write(put(key, value)).await.unwrap();
+    leader.compare_replicas(Duration::from_secs(3)).await.unwrap()
+}
+
+/// Whether node `id` serves reads of every kind, backups and probes. It must serve all or none.
+async fn serves(cluster: &SimCluster<Skewed>, id: u64) -> bool {
+    let (raft, mut outcomes) = (cluster.raft(id), Vec::new());
+    let levels =
+        [Freshness::Latest, Freshness::LatestByLease, Freshness::Within(MINUTE), Freshness::Entry(1)];
+    for freshness in levels.into_iter().chain([Freshness::Local]) {
+        outcomes.push(raft.read_with(freshness).await.map(drop));
+    }
+    outcomes.push(raft.catch_up().await.map(drop));
+    let backup = raft.open_snapshot(0).await.map(drop);
+    cluster.world().let_pass(Duration::from_millis(200)).await;
+    let found = (outcomes, backup, raft.metrics().health().own().fault);
+    let refusals =
+        (vec![Err(ReadError::Diverged); 6], Err(SnapshotError::Diverged), Some(HealthFault::Diverged));
+    assert!(found == refusals || found == (vec![Ok(()); 6], Ok(()), None), "node {id}: {found:?}");
+    found != refusals
+}
+
+async fn serving(cluster: &SimCluster<Skewed>) -> Vec<u64> {
+    let mut ids = Vec::new();
+    for id in cluster.running() {
+        ids.extend(serves(cluster, id).await.then_some(id));
+    }
+    ids
 }
 
 fn diverged_flags(cluster: &SimCluster<Skewed>) -> Vec<Option<bool>> {
@@ -167,9 +195,133 @@ fn diverged_nodes_are_reported_until_they_agree_again() {
                 (comparison.majority.is_some(), diverged_flags(&cluster)),
                 (skewed != "23", expected.into())
             );
+            sim.world().let_pass(Duration::from_secs(1)).await;
         }
-        let error = cluster.raft(2).compare_replicas(MINUTE).await.unwrap_err();
-        assert!(matches!(error, CompareError::NotLeader { leader: Some(hint) } if hint.id == 1));
+        assert_eq!(serving(&cluster).await, [1, 2, 3]);
+        let (leader, error) = (cluster.leader().await, cluster.raft(1).compare_replicas(MINUTE).await);
+        assert!(matches!(error, Err(CompareError::NotLeader { leader: Some(hint) }) if hint.id == leader));
+    });
+}
+
+#[test]
+fn diverged_node_serves_nothing_even_after_a_crash_until_an_operator_clears_it() {
+    let sim = Sim::new(9);
+    sim.run(async {
+        let cluster = cluster(&sim, 3).await;
+        cluster.raft(3).read_with(Freshness::Within(MINUTE)).await.unwrap();
+        cluster.log_faults(3).slow_down(Duration::from_millis(30));
+        compare_after(&cluster, "skew", "3").await;
+        cluster.kill(3);
+        cluster.start(3).await;
+        assert_eq!(cluster.raft(3).read_with(Freshness::Local).await, Err(ReadError::Diverged));
+        assert_eq!((serving(&cluster).await, diverged_flags(&cluster)[2]), (vec![1, 2], Some(true)));
+        let error = cluster.raft(3).write(put("any", "")).await.unwrap_err();
+        assert!(matches!(error, WriteError::WrongNode { leader: Some(hint), .. } if hint.id == 1));
+        assert_eq!(cluster.raft(1).metrics().health().peer(3).unwrap().fault, Some(HealthFault::Diverged));
+        let transfer = cluster.raft(1).transfer_leadership(Some(3)).await;
+        assert_eq!(transfer, Err(TransferError::Declined { target: 3 }));
+
+        // It still counts for the quorum, and a comparison without a majority does not clear its verdict.
+        cluster.kill(2);
+        assert_eq!(compare_after(&cluster, "any", "").await.majority, None);
+        cluster.stop(3).await;
+        cluster.start(3).await;
+        assert_eq!(serving(&cluster).await, [1]);
+
+        cluster.raft(3).clear_divergence().await.unwrap();
+        assert_eq!(serving(&cluster).await, [1, 3]);
+        cluster.stop(3).await;
+        cluster.start(3).await;
+        assert_eq!(serving(&cluster).await, [1, 3]);
+    });
+}
+
+#[test]
+fn without_a_majority_the_leader_serves_and_followers_refuse_for_one_term() {
+    let sim = Sim::new(10);
+    sim.run(async {
+        let cluster = cluster(&sim, 3).await;
+        compare_after(&cluster, "skew", "23").await;
+        assert_eq!((serving(&cluster).await, cluster.leader().await), (vec![1], 1));
+        cluster.raft(2).write(put("any", "")).await.unwrap();
+        cluster.raft(1).transfer_leadership(Some(2)).await.unwrap();
+        sim.world().let_pass(Duration::from_millis(100)).await;
+        assert_eq!(serving(&cluster).await, [1, 2, 3]);
+    });
+}
+
+#[test]
+fn diverged_node_leads_only_until_another_can() {
+    for seed in 1..=8 {
+        let sim = Sim::new(seed);
+        sim.run(async {
+            let cluster = cluster(&sim, 3).await;
+            assert_eq!(compare_after(&cluster, "skew", "1").await.diverged(), BTreeSet::from([1]));
+            sim.world().let_pass(Duration::from_millis(200)).await;
+            let leader = cluster.leader().await;
+            let (other, won) = (5 - leader, || cluster.metrics(1).counters.elections_won);
+            assert_eq!((serving(&cluster).await, leader == 1), (vec![2, 3], false));
+
+            let before = won();
+            cluster.kill(leader);
+            sim.world().let_pass(Duration::from_secs(1)).await;
+            assert_eq!((cluster.leader().await, won()), (other, before), "seed {seed}");
+
+            // Only node 1 has the latest write.
+            cluster.raft(other).write(put("late", "")).await.unwrap();
+            cluster.kill(other);
+            cluster.start(leader).await;
+            sim.world().let_pass(Duration::from_secs(2)).await;
+            assert_eq!((cluster.leader().await, won()), (leader, before + 1), "seed {seed}");
+            assert_eq!(serving(&cluster).await, [leader]);
+        });
+    }
+}
+
+/// Has the leader purge entries that the stopped node `id` lacks.
+async fn leave_behind(cluster: &SimCluster<Skewed>, id: u64) {
+    cluster.stop(id).await;
+    cluster.raft(cluster.leader().await).write(put("missed", "")).await.unwrap();
+    for other in cluster.running().into_iter().map(|id| cluster.raft(id)) {
+        cluster.world().let_pass(Duration::from_millis(100)).await;
+        other.purge_log(other.snapshot().await.unwrap().last.index).await.unwrap();
+    }
+}
+
+#[test]
+fn snapshot_replaces_a_diverged_state_only_once_the_verdict_is_cleared() {
+    let sim = Sim::new(11);
+    sim.run(async {
+        let cluster = cluster(&sim, 3).await;
+        compare_after(&cluster, "skew", "3").await;
+        leave_behind(&cluster, 3).await;
+        cluster.start(3).await;
+        sim.world().let_pass(Duration::from_secs(10)).await;
+        assert_eq!(cluster.metrics(3).counters.snapshots_installed, 0);
+        cluster.raft(3).clear_divergence().await.unwrap();
+        sim.world().let_pass(Duration::from_secs(10)).await;
+        assert!(compare_after(&cluster, "any", "").await.is_consistent());
+    });
+}
+
+#[test]
+fn diverged_leader_sends_no_snapshot() {
+    let sim = Sim::new(12);
+    sim.run(async {
+        let cluster = cluster(&sim, 3).await;
+        compare_after(&cluster, "skew", "2").await;
+        leave_behind(&cluster, 3).await;
+        cluster.kill(1);
+        cluster.start(3).await;
+        sim.world().let_pass(Duration::from_secs(10)).await;
+        assert_eq!(
+            (cluster.metrics(3).leader, cluster.metrics(3).counters.snapshots_installed),
+            (Some(2), 0)
+        );
+        cluster.start(1).await;
+        sim.world().let_pass(Duration::from_secs(10)).await;
+        assert_eq!(compare_after(&cluster, "any", "").await.diverged(), BTreeSet::from([2]));
+        assert_eq!(serving(&cluster).await, [1, 3]);
     });
 }
 
@@ -197,6 +349,7 @@ fn bootstrap_over_existing_data_is_reported() {
         let cluster = SimCluster::of_voters(&sim, 3, SimOptions::default(), app).await;
         sim.world().let_pass(Duration::from_secs(1)).await;
         assert_eq!(diverged_flags(&cluster), [Some(false), Some(true), Some(true)]);
+        assert_eq!(serving(&cluster).await, [1]);
     });
 }
 

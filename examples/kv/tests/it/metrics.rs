@@ -272,6 +272,39 @@ fn status_names_the_diverged_replica_and_each_version() {
     });
 }
 
+#[test]
+#[ignore = "needs a long run"]
+fn diverged_node_serves_nothing_and_fails_its_probes_until_it_is_cleared() {
+    const FLAGS: &[&str] = &["--metrics", "127.0.0.1:0"];
+    let mut cluster = Cluster::start(3, FLAGS);
+    cluster.kv(&["put", "key", "value"]).ok();
+    let index = (cluster.leader() + 1) % 3;
+    cluster.nodes[index].terminate();
+    cluster.nodes[index].alter_state();
+    cluster.nodes[index].start(FLAGS);
+    until("the verdict", || {
+        let out = cluster.kv(&["compare"]).out;
+        if out.contains("differs from the majority") { Ok(()) } else { Err(out) }
+    });
+    cluster.nodes[index].kill();
+    cluster.nodes[index].start(FLAGS);
+
+    let node = &cluster.nodes[index];
+    let probe = |path| http_request(&metrics_address(node), &format!("GET {path} HTTP/1.0\r\n\r\n"));
+    assert!(probe("/health").0.contains("503"));
+    assert!(probe("/readyz").2.contains("its state differed"));
+    let backup = node.dir.with_extension("backup");
+    let backup = ["backup", "--local", backup.to_str().unwrap()];
+    for command in [&["get", "--local", "key"][..], &["scan", "--local"], &["watch", "key"], &backup] {
+        node.kv(&[command, &["--timeout", "1"]].concat()).fails(3, "state differs");
+    }
+    assert_eq!(cluster.kv(&["get", "--local", "key"]).ok().trim(), "value");
+
+    node.kv(&["clear-divergence"]).ok();
+    assert_eq!(node.kv(&["get", "key"]).ok().trim(), "value");
+    assert!(probe("/health").0.contains("200"));
+}
+
 /// Other commands skip an endpoint that responds much later than the first.
 #[test]
 fn status_reports_a_second_cluster_that_responds_late() {

@@ -48,8 +48,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         if self.disk().is_some_and(|disk| disk.is_full) {
             problems.push("the disk is almost full".into());
         }
-        let stalls: BTreeSet<_> = self.own_faults(&self.faults()).filter(|fault| is_stall(*fault)).collect();
-        problems.extend(stalls.into_iter().map(|fault| format!("{fault}; {}", fault.remedy())));
+        let serves_nothing = |fault: &HealthFault| is_stall(*fault) || *fault == HealthFault::Diverged;
+        let faults: BTreeSet<_> = self.own_faults(&self.faults()).filter(serves_nothing).collect();
+        problems.extend(faults.into_iter().map(|fault| format!("{fault}; {}", fault.remedy())));
         for (group, raft) in self.inner.host.nodes() {
             let metrics = raft.metrics().latest();
             problems.extend(metrics.fatal.iter().map(|fatal| format!("region {group}: {fatal}")));

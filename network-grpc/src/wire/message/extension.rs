@@ -25,7 +25,10 @@ pub(super) fn encode(message: &Compare) -> Result<ChangeRequest, CodecError> {
     let body = match *message {
         Compare::Request { number, index } => Proto::CompareRequest(CompareRequest { number, index }),
         Compare::Verdict { number, has_diverged } => {
-            Proto::CompareVerdict(CompareVerdict { number, has_diverged })
+            Proto::CompareVerdict(CompareVerdict { number, has_diverged, has_no_majority: false })
+        }
+        Compare::NoMajority { number } => {
+            Proto::CompareVerdict(CompareVerdict { number, has_diverged: true, has_no_majority: true })
         }
         Compare::Status { number, schema, ref status } => {
             let (kind, digest, error) = match status {
@@ -69,7 +72,10 @@ pub(super) fn decode<C: TypeConfig>(envelope: ChangeRequest) -> Result<Body<C>, 
     let body = Extension::decode(envelope.nodes).map_err(CodecError::new)?.body;
     let message = match body.ok_or_else(|| missing("the kind of a change, or a known extension"))? {
         Proto::CompareRequest(CompareRequest { number, index }) => Compare::Request { number, index },
-        Proto::CompareVerdict(CompareVerdict { number, has_diverged }) => {
+        Proto::CompareVerdict(CompareVerdict { number, has_no_majority: true, .. }) => {
+            Compare::NoMajority { number }
+        }
+        Proto::CompareVerdict(CompareVerdict { number, has_diverged, .. }) => {
             Compare::Verdict { number, has_diverged }
         }
         Proto::CompressedRequest(_) => {

@@ -1,10 +1,11 @@
 //! Replica comparison: serves the leader's requests for a digest and, on the leader, the callers of `compare_replicas`.
 //!
-//! The state is volatile and belongs to one term. It affects no Raft rule, and wakes no quiesced group.
+//! The state is volatile and belongs to one term. Only a verdict reaches the engine, and only a diverged leader wakes a quiesced group.
 
 mod coordinator;
 mod newcomers;
 
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -90,11 +91,23 @@ impl<C: TypeConfig> Replica<C> {
                 self.send_status(now, from);
             }
             Compare::Verdict { number, has_diverged } if latest == number => {
-                self.record_verdict(has_diverged);
+                if let Some(index) = self.take_verdict(has_diverged) {
+                    self.engine.set_diverged_at(now, has_diverged.then_some(index));
+                }
+                self.publish_suspicion();
+                self.send_status(now, from);
+            }
+            Compare::NoMajority { number } if latest == number => {
+                if self.take_verdict(true).is_some() {
+                    self.engine.dispute_state(now);
+                }
+                self.publish_suspicion();
                 self.send_status(now, from);
             }
             // A duplicate or overtaken message still shows that the leader is waiting.
-            Compare::Request { .. } | Compare::Verdict { .. } => self.on_poll(now, from),
+            Compare::Request { .. } | Compare::Verdict { .. } | Compare::NoMajority { .. } => {
+                self.on_poll(now, from)
+            }
         }
     }
 
@@ -117,18 +130,41 @@ impl<C: TypeConfig> Replica<C> {
         self.machine.capture(Capture { index, reply });
     }
 
-    fn record_verdict(&mut self, has_diverged: bool) {
-        let Some(job) = &mut self.comparisons().job else { return };
-        let (index, before) = (job.index, std::mem::replace(&mut job.status, DigestStatus::Recorded));
+    /// Shows the verdict in the metrics. Returns the index of the comparison, unless the verdict is a duplicate.
+    fn take_verdict(&mut self, has_diverged: bool) -> Option<Index> {
+        let job = self.comparisons().job.as_mut().filter(|job| job.status != DigestStatus::Recorded)?;
+        job.status = DigestStatus::Recorded;
+        let index = job.index;
         *lock(&self.shared.has_diverged) = Some(has_diverged);
-        if has_diverged && before != DigestStatus::Recorded {
+        if has_diverged {
             tracing::error!(name: "raft.diverged", node = %self.shared.id, index, "the state of this node differs from that of other replicas");
         }
+        Some(index)
+    }
+
+    /// An operator vouches for this node's state.
+    pub(super) fn clear_divergence(&mut self, now: Instant, reply: oneshot::Sender<()>) {
+        if lock(&self.shared.has_diverged).take_if(|has_diverged| *has_diverged).is_some() {
+            tracing::warn!(name: "raft.divergence_cleared", node = %self.shared.id, "an operator has cleared the verdict that this node has diverged");
+        }
+        self.engine.set_diverged_at(now, None);
+        self.publish_suspicion();
+        let _ = reply.send(());
+    }
+
+    /// Tells the handles whether they may serve reads. Call it after each verdict, and in each new term.
+    pub(super) fn publish_suspicion(&self) {
+        self.shared.is_state_suspect.store(self.engine.is_state_suspect(), Ordering::SeqCst);
     }
 
     fn send_status(&mut self, now: Instant, to: C::NodeId) {
+        let is_saving = self.engine.is_saving_verdict();
         let state = self.comparisons();
         let status = state.job.as_ref().map_or(DigestStatus::Pending, |job| job.status.clone());
+        if status == DigestStatus::Recorded && is_saving {
+            // The leader polls again.
+            return;
+        }
         let status = Compare::Status { number: state.number, schema: C::SCHEMA.newest(), status };
         self.send_compare(now, to, Body::Compare(Box::new(status)));
     }
@@ -191,6 +227,7 @@ impl<C: TypeConfig> Replica<C> {
         let engine = &self.engine;
         let state = self.comparisons.get_or_insert_default().reset_on_new_term(engine.term());
         if engine.leading_term().is_none() || engine.is_witness() {
+            state.report_result();
             state.fail(&CompareError::NotLeader { leader: engine.leader_hint() });
             return out;
         }
@@ -226,12 +263,20 @@ impl<C: TypeConfig> Replica<C> {
 }
 
 impl<C: TypeConfig> Comparisons<C> {
-    /// Discards the job and the coordinator of any other term. The callers keep waiting.
+    /// Discards the job and the coordinator of any other term. Callers without a result keep waiting.
     fn reset_on_new_term(&mut self, term: Term) -> &mut Self {
         if self.term != term {
+            self.report_result();
             *self = Self { term, calls: std::mem::take(&mut self.calls), ..Self::default() };
         }
         self
+    }
+
+    /// Drops the coordinator of a leadership that has ended, and gives its callers any result. That may be why it has ended.
+    fn report_result(&mut self) {
+        if let Some(result) = self.coordinator.take().and_then(Coordinator::into_result) {
+            self.calls.drain(..).for_each(|call| drop(call.reply.send(Ok(result.clone()))));
+        }
     }
 
     fn fail(&mut self, error: &CompareError<C>) {

@@ -181,6 +181,7 @@ impl<C: TypeConfig> Replica<C> {
                 Event::Schemas(query) => self.query_schemas(round, *query),
                 Event::SchemaReport(report) => self.on_schema_report(now, *report),
                 Event::Compare(call) => self.on_compare_call(*call),
+                Event::ClearDivergence(reply) => self.clear_divergence(now, reply),
                 Event::Superseded { entry } => self.pending.superseded(entry),
                 Event::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
                 Event::CheckLog(reply) => self.log.end_install(reply),
@@ -234,6 +235,9 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Submits one batch from the write queue, and rejects the `try_write`s that would have to wait.
     fn submit_writes(&mut self, round: &mut Round<C>) {
+        if self.engine.has_diverged() {
+            return self.reject_writes_as_diverged();
+        }
         let (now, leads) = (round.now, self.engine.leading_term().is_some());
         if leads {
             self.read_wall_clock(round);
@@ -284,6 +288,16 @@ impl<C: TypeConfig> Replica<C> {
             responders.into_iter().for_each(|mut responder| responder.fail(&error));
         }
         self.has_writes = !self.shared.writes.is_empty();
+    }
+
+    /// The response to a write would come from this node's state.
+    #[cold]
+    fn reject_writes_as_diverged(&mut self) {
+        let reason = "this node's state differs from that of the majority".into();
+        let leader = self.engine.leader_hint().filter(|leader| leader.id != self.shared.id);
+        let error = WriteError::WrongNode { reason, leader };
+        self.shared.writes.take_all().for_each(|mut responder| responder.fail(&error));
+        (self.has_writes, self.held_since) = (false, None);
     }
 
     /// Rejects the queued writes once a hold has lasted longer than any change of leader. A bootstrap or a witness may wait for a node that

@@ -87,6 +87,7 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     pub(super) fn publish(&mut self, round: &mut Round<C>, is_last: bool) {
+        self.publish_suspicion();
         let Self { engine, shared, publisher, .. } = self;
         // On a host, a reader's demand causes a visit, which may change the metrics again. Without a pause the two would spin.
         let interval_ms = engine.config().tuning.metrics_interval_ms.max(shared.is_hosted().into());

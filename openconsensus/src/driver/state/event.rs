@@ -51,6 +51,8 @@ pub(crate) enum Event<C: TypeConfig> {
     Recall(Recall<C>),
     /// Starts or joins a replica comparison.
     Compare(Box<CompareCall<C>>),
+    /// Clears the verdict that this node has diverged.
+    ClearDivergence(oneshot::Sender<()>),
     /// An engine input that expects no reply.
     Input(Box<Input<C>>),
 }

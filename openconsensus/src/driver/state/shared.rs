@@ -80,6 +80,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) watch: Arc<Latest<Published<C>>>,
     /// The verdict of the latest replica comparison that had one for this node.
     pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
+    /// A comparison has found the state to differ, so the node serves no reads.
+    pub(crate) is_state_suspect: AtomicBool,
     pub(crate) leadership: Arc<Latest<Leadership>>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The snapshot being installed, so that the leader can resume its transfer after a disconnect.
@@ -143,6 +145,7 @@ impl<C: TypeConfig> Shared<C> {
             config: RwLock::new(config),
             watch,
             has_diverged: Arc::default(),
+            is_state_suspect: AtomicBool::new(false),
             leadership: Latest::new(Leadership::default()),
             clock,
             confirmed: Mutex::new(None),

@@ -27,6 +27,8 @@ pub(super) enum Trouble {
     /// What `CommitLate` means on a witness from which no full voter can catch up.
     WitnessStuck,
     Witness,
+    /// A majority has another state, so this leader serves no client.
+    Diverged,
     ClockAhead,
     /// Committed entries after `applied` have waited for `delay`.
     ApplyLate {
@@ -192,6 +194,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 self.transfer_or_step_down(trouble, &|_, peer| is_better(peer))
                     .unwrap_or_else(|| self.make_way(trouble, is_faster))
             }
+            Trouble::Diverged => self.replace_diverged_leader(),
             Trouble::Outpaced(_) => self
                 .transfer_or_step_down(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
                 .unwrap_or(Decision::Stay),
@@ -220,6 +223,16 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 claimant.map_or(Decision::Stay, |id| Decision::Transfer(trouble, vec![id]))
             }
         }
+    }
+
+    /// Any full voter that serves clients does better, even one whose disk is full.
+    fn replace_diverged_leader(&self) -> Decision<I> {
+        let is_better = |peer: &PeerCondition| peer.is_prompt() && !peer.has_diverged();
+        let voters = ranked(self.voters, |_, peer| {
+            !peer.is_witness && peer.can_take_over() && peer.report.is_some() && is_better(peer)
+        });
+        self.transfer(Trouble::Diverged, voters)
+            .unwrap_or_else(|| self.make_way(Trouble::Diverged, is_better))
     }
 
     /// Whether `voter` reports no failed build, and has the entries to lead or can get them from a witness.

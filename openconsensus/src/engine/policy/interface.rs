@@ -25,6 +25,7 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
     pub(in crate::engine) snapshots: &'a Snapshots<C>,
     pub(in crate::engine) clock: &'a LogClock,
     pub(in crate::engine) is_witness: bool,
+    pub(in crate::engine) has_diverged: bool,
     pub(in crate::engine) is_quiesced: bool,
     pub(in crate::engine) has_paused_elections: bool,
     /// A random number that differs between processes.

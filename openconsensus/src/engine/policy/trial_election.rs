@@ -46,7 +46,7 @@ impl<C: TypeConfig> Policy<C> {
         let health = self.own_health(node);
         let is_sick = health.fault.is_some_and(HealthFault::delays_clients)
             && !health.is_only_outpaced(node.config.tuning.write_stall_timeout_ms)
-            || purpose == Purpose::Lead && (self.is_disk_full || node.clock.is_ahead());
+            || purpose == Purpose::Lead && (self.is_disk_full || node.has_diverged || node.clock.is_ahead());
         (!is_sick).then(|| self.start_trial(node, purpose))
     }
 

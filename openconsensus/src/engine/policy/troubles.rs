@@ -72,6 +72,7 @@ impl<C: TypeConfig> Policy<C> {
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
             tenure.commit_watch.trouble(node),
             node.is_witness.then_some(Trouble::Witness),
+            node.has_diverged.then_some(Trouble::Diverged),
             checks.must_resign_for_clock.then_some(Trouble::ClockAhead),
             self.delay_fault(node).map(|fault| Trouble::ApplyLate { fault, delay, applied }),
             self.outpaced_fault(node).map(Trouble::Outpaced),
@@ -233,6 +234,7 @@ impl<C: TypeConfig> Policy<C> {
                 "no full voter can catch up from the log of this witness; the cluster needs the full voter that is most up to date"
             ),
             Trouble::ApplyLate { fault, .. } | Trouble::Outpaced(fault) => unhealthy(fault),
+            Trouble::Diverged => unhealthy(HealthFault::Diverged),
             Trouble::DiskFull => unhealthy(HealthFault::DiskFull),
             Trouble::CannotBuild => unhealthy(HealthFault::SnapshotFailing),
             Trouble::Moved => tracing::warn!(

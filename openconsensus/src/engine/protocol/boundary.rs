@@ -33,6 +33,7 @@ macro_rules! node_view {
             snapshots: &$engine.snapshots,
             clock: &$engine.clock,
             is_witness: $engine.is_witness(),
+            has_diverged: $engine.has_diverged(),
             is_quiesced: $engine.is_resting(),
             has_paused_elections: $engine.elections_paused,
             process: $engine.process,

@@ -216,7 +216,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         // As the leader, this node would move log time to its clock. But a witness may have no other successor, and serves no client.
         let avoids_leadership = self.clock.is_ahead() && !self.log.membership().is_witness(from);
-        if self.is_electable(now) && !avoids_leadership {
+        let is_unfit = self.has_diverged() && !self.log.membership().is_witness(from);
+        if self.is_electable(now) && !avoids_leadership && !is_unfit {
             self.campaign_for_votes(now, VoteKind::Transfer);
             if let Role::Candidate(campaign) = &mut self.role {
                 campaign.predecessor = Some(from);

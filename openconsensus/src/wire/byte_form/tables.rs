@@ -160,6 +160,7 @@ enums! {
         0 Request { number, index },
         1 Status { number, schema, status },
         2 Verdict { number, has_diverged },
+        3 NoMajority { number },
     }
     DigestStatus { 0 Pending, 1 Done(digest), 2 Missed, 3 Unsupported, 4 Failed(text), 5 Recorded }
 }

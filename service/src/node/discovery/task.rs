@@ -163,7 +163,12 @@ impl Task {
     async fn leave(&self, reason: Reason) -> Result<()> {
         let id = self.node.raft.id();
         *self.node.waits_for() = Some(format!("node {id} {reason}"));
-        if self.has_fixed_id {
+        if self.node.raft.has_diverged() == Some(true) {
+            tracing::warn!(
+                "node {id} {reason}, and keeps its data, which differs from that of other replicas: to rejoin, empty its \
+                 directory, or run `clear-divergence` and restart it"
+            );
+        } else if self.has_fixed_id {
             tracing::warn!(
                 "node {id} {reason}: restart it without --id, and it joins under a new id; to keep the id, remove it \
                  and add it again with an empty data directory"

@@ -12,8 +12,8 @@ pub(super) fn diverged(profile: &Profile) -> Fault {
         name: "diverged".into(),
         cause: "its state differed from that of other replicas at the last comparison".into(),
         remedy: format!(
-            "keep its directory, and run `{} compare`: if a majority agrees, replace the nodes that differ; otherwise no \
-             replica is known to be correct, so back up each one",
+            "keep its directory, and run `{0} compare`: if a majority agrees, replace the nodes that differ; otherwise no \
+             replica is known to be correct, so back up each one after `{0} clear-divergence`",
             profile.name
         ),
     }

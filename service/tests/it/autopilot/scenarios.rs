@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openconsensus::{ChangeMembershipError, MembershipChange, Standing};
+use openconsensus::{ChangeMembershipError, MembershipChange, RaftLogStorage, Standing};
 use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults};
 
 use super::autopilot;
@@ -55,6 +55,22 @@ async fn cluster_grows_in_pairs_and_keeps_a_standby() {
     add_learner(&mut world).await;
     add_learner(&mut world).await;
     world.run_for(2 * STABLE_TIME).await.unwrap();
+    assert_members(&world, &[1, 2, 3], &[4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn diverged_voter_is_not_replaced_even_when_it_stops() {
+    let mut world = World::new(1, 3, 3).await;
+    add_learner(&mut world).await;
+    world.crash(3).await;
+    let mut log = world.cluster.log(3);
+    let mut hard_state = log.load().await.unwrap().hard_state;
+    hard_state.diverged_at = Some(1);
+    log.save_hard_state(hard_state).await.unwrap();
+    world.start(3).await;
+    world.run_for(2 * DEAD_TIME).await.unwrap();
+    world.crash(3).await;
+    world.run_for(2 * DEAD_TIME).await.unwrap();
     assert_members(&world, &[1, 2, 3], &[4]);
 }
 

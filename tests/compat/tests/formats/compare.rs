@@ -35,3 +35,16 @@ fn comparison_messages_are_unchanged() {
     );
     check_postcard("wire-8/serde-messages-postcard.hex", &messages);
 }
+
+#[test]
+fn verdict_without_a_majority_is_unchanged() {
+    let messages: [Message<Kv>; 1] =
+        [Message::new(5, Body::Compare(Compare::NoMajority { number: 3 }.into()))];
+    check(
+        "no-majority/messages.hex",
+        &messages,
+        |message| RaftMessage::new::<Kv, PostcardCodec>(message).unwrap().encode_to_vec(),
+        |bytes| RaftMessage::decode(bytes).unwrap().into_message::<Kv, PostcardCodec>().unwrap(),
+    );
+    check_postcard("no-majority/serde-messages-postcard.hex", &messages);
+}

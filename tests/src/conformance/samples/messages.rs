@@ -160,6 +160,7 @@ impl<C: TypeConfig> Values<'_, C> {
             Body::Rest(Rest::Beat { process: self.bits() }),
             Body::IdentityRequest { question: self.bits() },
             compare(Compare::Request { number: self.number(), index: self.number() }),
+            compare(Compare::NoMajority { number: self.number() }),
         ];
         for flag in [false, true] {
             let who = Introduction { store: self.store(), cluster: self.cluster(), is_founding: flag };

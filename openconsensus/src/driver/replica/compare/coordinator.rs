@@ -101,7 +101,7 @@ impl<C: TypeConfig> Coordinator<C> {
                 member.status = DigestStatus::Recorded;
                 return None;
             }
-            return Some(Compare::Verdict { number: self.number, has_diverged: result.verdict(from)? });
+            return verdict(result, self.number, from);
         }
         if self.attempts == 0 || member.status != DigestStatus::Pending {
             return None;
@@ -161,12 +161,9 @@ impl<C: TypeConfig> Coordinator<C> {
             return;
         }
         for id in self.members.keys() {
-            if let Some(has_diverged) = result.verdict(*id) {
-                out.push((
-                    *id,
-                    Body::Compare(Box::new(Compare::Verdict { number: self.number, has_diverged })),
-                ));
-            }
+            out.extend(
+                verdict(&result, self.number, *id).map(|verdict| (*id, Body::Compare(verdict.into()))),
+            );
         }
         if result.diverged().is_empty() {
             tracing::info!(name: "raft.compare", node = %self.id, %result, "compared the replicas");
@@ -193,6 +190,10 @@ impl<C: TypeConfig> Coordinator<C> {
 
     pub(super) fn is_concluded(&self) -> bool {
         self.result.is_some()
+    }
+
+    pub(super) fn into_result(self) -> Option<Comparison<C>> {
+        self.result
     }
 
     pub(super) fn is_done(&self, now: Instant) -> bool {
@@ -227,6 +228,15 @@ impl<C: TypeConfig> Coordinator<C> {
         let digests = inserted(self.members.iter().map(|(id, member)| (*id, digest(member))));
         Comparison::new(self.index, digests, &self.membership)
     }
+}
+
+/// What member `id` learns of the `result` of request `number`, if that shows anything of its state.
+fn verdict<C: TypeConfig>(result: &Comparison<C>, number: u64, id: C::NodeId) -> Option<Compare> {
+    let has_diverged = result.verdict(id)?;
+    Some(match result.majority {
+        Some(_) => Compare::Verdict { number, has_diverged },
+        None => Compare::NoMajority { number },
+    })
 }
 
 #[cfg(test)]

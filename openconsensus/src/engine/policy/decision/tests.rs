@@ -151,6 +151,23 @@ fn leader_with_a_full_disk_transfers_only_to_a_voter_with_space() {
 }
 
 #[test]
+fn diverged_leader_stays_only_if_no_other_voter_can_serve() {
+    check(
+        &[Trouble::Diverged],
+        &[
+            ("diverged preferred, full", "transfer to [3]"),
+            ("diverged, stalled", "stay"),
+            ("diverged, witness", "stay"),
+            ("snapshot, silent", "stay"),
+            ("silent, witness", "invite [(3, ShowQuorum)]"),
+        ],
+    );
+    for trouble in [APPLY, Trouble::DiskFull, Trouble::CannotBuild, Trouble::Paused] {
+        check(&[trouble], &[("ok, diverged preferred", "transfer to [2]")]);
+    }
+}
+
+#[test]
 fn leader_that_cannot_build_transfers_only_to_a_voter_that_may() {
     check(
         &[Trouble::CannotBuild],

@@ -205,7 +205,8 @@ impl<C: TypeConfig> Context<'_, C> {
         self.effects.reads.push(LogRead { id, range, bytes_max });
     }
 
-    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is unresponsive. A witness has no state for a full peer.
+    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is unresponsive. A witness or a diverged
+    /// leader has no state for a full peer.
     fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
         if progress.first_snapshot.is_after(self.snapshots.stored().index) {
             return;
@@ -213,7 +214,8 @@ impl<C: TypeConfig> Context<'_, C> {
         // If there is no readable snapshot, a new one is being built.
         let (membership, purged) = (self.log.membership(), self.log.purged().index);
         let Some(pending) = self.snapshots.sendable(purged, membership.is_witness(peer), now) else { return };
-        let is_available = membership.is_witness(peer) || !membership.is_witness(self.id);
+        let is_available =
+            membership.is_witness(peer) || !membership.is_witness(self.id) && !self.has_diverged;
         if is_available && progress.is_alive_within(2 * self.config.election_timeout_ms_max(), now) {
             let id = SnapshotId(self.next_id());
             progress.snapshot(id, pending);

@@ -57,6 +57,11 @@ impl<C: TypeConfig> Engine<C> {
             let response = InstallSnapshotResponse { term: self.term, installed, received: None };
             return self.reply(request, Reply::InstallFinished(response));
         }
+        if self.is_state_suspect() {
+            // That state may be the only good one, so only an operator gives it up.
+            self.counters.snapshots_refused += 1;
+            return self.reply(request, self.install_rejection());
+        }
         if !snapshot.part.is_first() {
             // This continues or probes a transfer that this node no longer knows.
             return self.reply(request, self.install_rejection());
@@ -89,6 +94,16 @@ impl<C: TypeConfig> Engine<C> {
             self.effects.snapshots.push(SnapshotEffect::Discard { id: installing.id });
         }
         is_earlier
+    }
+
+    /// Ends any installation, unless it has all its data.
+    pub(in crate::engine::protocol) fn cancel_install(&mut self) {
+        match self.snapshots.installing.as_deref() {
+            Some(&Installing { id, after: None, .. }) => {
+                self.effects.snapshots.push(SnapshotEffect::Discard { id })
+            }
+            Some(_) | None => self.reject_pending_install(),
+        }
     }
 
     /// Rejects the pending installation, if any.
