@@ -5,6 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_compat::CompatExt as _;
 use openconsensus::{
@@ -313,6 +314,10 @@ where
 
     fn message_bytes_max(&self) -> Option<u64> {
         Some(self.shared.local.config.message_bytes_max)
+    }
+
+    fn reconnect_delay(&self) -> Duration {
+        Duration::from_millis(self.shared.local.config.backoff_ms_max)
     }
 
     fn peer_schema(

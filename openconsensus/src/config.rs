@@ -177,6 +177,9 @@ pub(crate) const RESUME_BUFFER_BYTES_MAX: usize = 24 << 20;
 /// million empty commands thus count as 256 MB instead of zero.
 pub(crate) const WRITE_OVERHEAD_BYTES: u64 = 256;
 
+/// The longest pause between attempts to connect, in a network that does not state its own.
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const TIB: u64 = 1 << 40;
@@ -241,6 +244,16 @@ impl Config {
     /// The effective heartbeat interval.
     pub fn heartbeat_interval_ms(&self) -> u64 {
         self.tuning.heartbeat_interval_ms.unwrap_or(self.election_timeout_ms / 5)
+    }
+
+    /// The [start wait](crate::guide::identity#the-start-wait) of a standalone node whose network has this
+    /// [`reconnect_delay`](crate::RaftNetwork::reconnect_delay).
+    pub fn start_wait(&self, reconnect_delay: Duration) -> Duration {
+        // A handshake takes a few round trips, and an election timeout is about ten.
+        let connected = reconnect_delay + Duration::from_millis(self.election_timeout_ms);
+        // If the node was their leader, the others call it only when they campaign.
+        let campaigning = Duration::from_millis(self.election_timeout_ms_max());
+        connected.max(campaigning) + Duration::from_millis(self.heartbeat_interval_ms())
     }
 }
 

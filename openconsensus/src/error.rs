@@ -41,6 +41,15 @@ pub enum Fatal {
 /// How the text of a panic begins if a leader has contradicted a committed entry.
 pub(crate) const HISTORY_CONFLICT: &str = "conflicting histories";
 
+/// Why a sole voter has stopped that lacks the committed entry `missed`.
+pub(crate) fn history_conflict(missed: LogId) -> String {
+    format!(
+        "{HISTORY_CONFLICT}: this node has served as the only voter, but another leader of its cluster has committed {missed}, \
+         which it lacks. It has probably run on a copy from before the cluster grew. Keep its data, and replace it with an empty \
+         node: it may have acknowledged writes that the other nodes have lost"
+    )
+}
+
 impl Fatal {
     /// The details, if the node has stopped because its leader contradicts an entry that is committed here.
     ///
@@ -122,6 +131,10 @@ pub enum StartError {
         /// The last applied entry that the state machine reports.
         applied: LogId,
     },
+    /// The node has served as a sole voter, and has stopped for a [conflict of histories](Fatal::history_conflict). Its stores are
+    /// intact, and may have the only copy of acknowledged writes.
+    #[error("{0}")]
+    HistoryConflict(String),
 }
 
 /// An error from [`Host::open`](crate::Host::open). Other groups are unaffected.
@@ -199,6 +212,21 @@ pub enum RepairError {
     AlreadyInitialized {
         /// Their last entry.
         last: LogId,
+    },
+    /// Another node of the list restores the backup. Nothing changed, so this node can start empty, and that one can add it.
+    #[error(
+        "only node {founder}, which has the lowest id in the list, restores the backup, because each restore creates a cluster \
+         of its own: start this node with empty stores, and add it to that node's cluster"
+    )]
+    NotFounder {
+        /// The id of that node.
+        founder: String,
+    },
+    /// The list of a restore lacks this node. Nothing changed.
+    #[error("the list does not name node {id}: pass all nodes of the new cluster to `restore_cluster`")]
+    NotAMember {
+        /// This node's id.
+        id: String,
     },
 }
 

@@ -58,6 +58,9 @@ pub enum HealthFault {
     /// A [comparison](crate::guide::comparing#when-replicas-differ) has found its state to differ, so it serves no reads. Its leader
     /// sees this only if a majority has another state.
     Diverged,
+    /// It is the only voter of its cluster, and another cluster has called it as a member within ten maximum election timeouts. It may
+    /// have lost its disk, and bootstrapped while it was cut off. It serves on, because the other cluster may be a retired one.
+    OtherCluster,
 }
 
 impl HealthFault {
@@ -78,6 +81,7 @@ impl HealthFault {
         Self::SnapshotStalled,
         Self::InstallStalled,
         Self::Diverged,
+        Self::OtherCluster,
     ];
 
     /// A stable name for metric labels and JSON, such as `apply_stalled`.
@@ -98,6 +102,7 @@ impl HealthFault {
             Self::SnapshotStalled => "snapshot_stalled",
             Self::InstallStalled => "install_stalled",
             Self::Diverged => "diverged",
+            Self::OtherCluster => "other_cluster",
         }
     }
 
@@ -112,6 +117,10 @@ impl HealthFault {
                  keep its data unless the other nodes have a quorum"
             }
             Self::WrongAddress => "correct its address in the membership",
+            Self::OtherCluster => {
+                "if that cluster is the live one, stop this node, keep its data, and replace it there; otherwise stop that \
+                 cluster, or correct the address in its membership"
+            }
             Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",
             Self::DiskSlow => "give it a faster or less busy disk",
             Self::ApplyStalled => "check the disk of its state and what `apply` waits for, then restart it",
@@ -163,6 +172,9 @@ impl fmt::Display for HealthFault {
             }
             Self::InstallStalled => "a call of `install_snapshot` has not returned",
             Self::Diverged => "its state differed from that of other replicas at the last comparison",
+            Self::OtherCluster => {
+                "it is the only voter of its cluster, and another cluster calls it as a member"
+            }
         })
     }
 }

@@ -11,6 +11,7 @@ mod placement;
 mod receive;
 mod removal;
 mod stall;
+mod start_wait;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ pub use identity::DeploymentMismatch;
 use opener::{NodeOpener, Opener};
 pub use options::HostOptions;
 pub use placement::GroupChanges;
+use start_wait::StartWait;
 use waiting::{STORES_ARE_BUSY, Waiting};
 
 /// How many groups a starting host opens concurrently, to overlap their disk I/O.
@@ -90,6 +92,8 @@ struct Inner<C: TypeConfig> {
     election_timeout: Duration,
     /// The maximum election timeout.
     timeout: Duration,
+    /// `None` until the start returns.
+    start_wait: Mutex<Option<StartWait>>,
     waiting: Waiting<C>,
     state: Arc<HostState<C>>,
     workers: Workers<C>,
@@ -173,6 +177,8 @@ impl<C: TypeConfig> Host<C> {
             incarnation: runtime.seed(),
         };
         let state = HostState::new(Monitor::new(id, identity, timeout, runtime.now()));
+        // A quiesced leader probes an absent member once per maximum election timeout.
+        let start_wait = config.start_wait(network.reconnect_delay()) + longest;
         let network = Arc::new(network);
         let workers = options.workers.unwrap_or_else(|| (runtime.threads() / 2).min(DEFAULT_WORKERS_MAX));
         let workers = Workers::spawn(id, workers, &config, &runtime, &network);
@@ -193,6 +199,7 @@ impl<C: TypeConfig> Host<C> {
             interval,
             election_timeout: timeout,
             timeout: longest,
+            start_wait: Mutex::default(),
             waiting,
             state,
             workers,
@@ -202,6 +209,7 @@ impl<C: TypeConfig> Host<C> {
         runtime.spawn(heartbeat::run(Arc::downgrade(&inner), runtime.clone(), network));
         let host = Self { inner };
         host.recover_all(stored).await;
+        host.begin_start_wait(start_wait);
         Ok(host)
     }
 
@@ -388,7 +396,12 @@ impl<C: TypeConfig> Inner<C> {
     /// Records the result of opening a group, and passes it to the waiters.
     fn opened(&self, group: GroupId, result: &Result<Raft<C>, OpenError<C>>) {
         if let Ok(raft) = result {
-            self.nodes_mut().insert(group, raft.clone());
+            {
+                // Under this lock, so that the node misses no change of the wait, and gets no request before this.
+                let mut nodes = self.nodes_mut();
+                self.limit_start_wait(group, raft);
+                nodes.insert(group, raft.clone());
+            }
             // The caller of the shutdown may no longer be waiting for this node.
             if self.is_closed.load(Ordering::Relaxed) {
                 raft.stop();

@@ -3,10 +3,12 @@
 pub(crate) mod panics;
 
 use std::future::Future;
+use std::time::Duration;
 
 use anyerror::AnyError;
 
 use crate::codec::CommandGuard;
+use crate::config::RECONNECT_DELAY;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::types::{Schema, TypeConfig};
@@ -70,6 +72,13 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// start. The default, `None`, means no limit. A wrapper must forward it.
     fn message_bytes_max(&self) -> Option<u64> {
         None
+    }
+
+    /// The longest pause between this network's attempts to reach a peer that is down. A node expects the same of its peers' networks, and
+    /// derives its [start wait](crate::guide::identity#the-start-wait) from it. Called at start. The default is one second. A wrapper must
+    /// forward it.
+    fn reconnect_delay(&self) -> Duration {
+        RECONNECT_DELAY
     }
 
     /// The [schema](TypeConfig::SCHEMA) of the process that runs `peer` now. During an upgrade it may be called for every write, so

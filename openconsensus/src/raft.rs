@@ -1,6 +1,7 @@
 //! The handle of a node.
 
 mod admin;
+mod alone;
 mod compare;
 mod deprecated;
 mod leadership;

@@ -22,7 +22,6 @@ mod priorities;
 mod proxy;
 mod readiness;
 pub(crate) mod retired;
-mod sole_voter;
 mod start;
 mod stores;
 mod usage;

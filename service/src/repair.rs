@@ -131,7 +131,8 @@ pub async fn restore_with<S: Store>(
     let snapshot = backup.snapshot(target.progress.clone())?;
     let ancestor = snapshot.meta.membership.membership.cluster();
     let former_members = Vec::from_iter(snapshot.meta.membership.membership.nodes().values().cloned());
-    let restored = restore_cluster_with(id, address, TokioRuntime, log, state, snapshot, options).await;
+    let restored =
+        restore_cluster_with(id, [(id, address)].into(), TokioRuntime, log, state, snapshot, options).await;
     let cluster_id = restored.map_err(Failure::refused)?;
     if old_nodes != OldNodes::Ignore && !ancestor.is_none() {
         let mut targets = Targets::load(new.path())?;

@@ -1,5 +1,6 @@
 //! Backup, restore and recovery from quorum loss in the library, on redb.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -20,11 +21,11 @@ async fn back_up(raft: &Raft<Kv>, file: &Path) -> Result<(), BoxError> {
     Ok(file.sync_all()?)
 }
 
-/// Creates a cluster in an empty directory.
-async fn restore(file: &Path, dir: &Path, id: u64, address: String) -> Result<(), BoxError> {
+/// Creates a cluster in an empty directory. `nodes` lists all its nodes, and this one has the lowest id.
+async fn restore(file: &Path, dir: &Path, id: u64, nodes: BTreeMap<u64, String>) -> Result<(), BoxError> {
     let backup = Backup::open_with_codec(file, MessagePackCodec)?.snapshot()?;
     let (log, state) = StoresBuilder::with_codec(dir, &Identity::new("kv", id), MessagePackCodec).open(KvApplication)?;
-    restore_cluster(id, address, TokioRuntime, log, state, backup).await?;
+    restore_cluster(id, nodes, TokioRuntime, log, state, backup).await?;
     Ok(())
 }
 
@@ -52,6 +53,8 @@ async fn run(dir: &Path, id: u64, key: &str, file: Option<&Path>) -> Result<u64,
     let (log, state) = StoresBuilder::with_codec(dir, &Identity::new("kv", id), MessagePackCodec).open(KvApplication)?;
     let reader = openconsensus_redb::kv::KvReader::new(&state);
     let raft = Raft::start(id, Config::default(), TokioRuntime, network, log, state).await?;
+    // This cluster never grows.
+    raft.skip_start_wait();
     match raft.initialize([(id, address)].into()).await {
         Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
         Err(error) => return Err(error.into()),
@@ -71,7 +74,7 @@ async fn main() -> Result<(), BoxError> {
     let dir = tempfile::tempdir()?;
     let [old, new, file] = ["old", "new", "file"].map(|name| dir.path().join(name));
     assert_eq!(run(&old, 1, "a", Some(&file)).await?, 1);
-    restore(&file, &new, 7, "127.0.0.1:7401".into()).await?;
+    restore(&file, &new, 7, [(7, "127.0.0.1:7401".into())].into()).await?;
     assert_eq!(run(&new, 7, "b", None).await?, 2);
     recover(&[new.clone()], "127.0.0.1:7401".into()).await?;
     assert_eq!(run(&new, 7, "c", None).await?, 3);

@@ -57,6 +57,7 @@ async fn main() -> Result<(), BoxError> {
     let (log, state) = openconsensus_fjall::open(&dir, &Identity::new("visits", 1), Visits)?;
     let reader = state.reader();
     let raft = Raft::start(1, Config::default(), TokioRuntime, network, log, state).await?;
+    raft.skip_start_wait();
     raft.initialize([(1, "node-1:7000".to_owned())].into()).await?;
 
     let session = raft.session();

@@ -176,6 +176,8 @@ impl Cluster {
         let (reader, machine) = machine;
         let network = self.network().node(id);
         let raft = Raft::start(id, options.config.clone(), runtime.clone(), network, log, machine).await?;
+        // With these long election timeouts, it would take seconds.
+        raft.skip_start_wait();
         self.network().connect(raft.clone());
         self.slot(id, |slot| slot.running = Some(RunningNode { raft: raft.clone(), reader, runtime }));
         Ok(raft)
@@ -211,6 +213,14 @@ impl Cluster {
             assert!(slot.running.is_none(), "node {id} is running; stop it before wiping its disk");
             slot.log = MemLog::new();
             slot.disk = KvDisk::new();
+        });
+    }
+
+    /// Gives a stopped node other stores, such as an old copy of its own.
+    pub fn replace_disk(&self, id: u64, stores: (MemLog<Kv>, KvDisk)) {
+        self.slot(id, |slot| {
+            assert!(slot.running.is_none(), "node {id} is running; stop it before replacing its disk");
+            (slot.log, slot.disk) = stores;
         });
     }
 

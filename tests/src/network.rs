@@ -300,6 +300,10 @@ impl<C: TypeConfig> fmt::Debug for MemNetworkNode<C> {
 }
 
 impl<C: TypeConfig> RaftNetwork<C> for MemNetworkNode<C> {
+    fn reconnect_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn send(&self, peer: C::NodeId, _node: Option<&C::Node>, messages: Vec<Message<C>>) {
         let link = (self.id, peer);
         self.hub.runtime.note(format_args!("{} -> {peer}: {}", self.id, Summaries(&messages)));

@@ -132,6 +132,7 @@ async fn a_snapshot_of_200_megabytes_passes_the_body_limit() {
     };
     let (patience, value) = (Duration::from_secs(300), |key: u8| vec![key; 1_000_000]);
     let (leader, node, _) = start(1).await;
+    leader.skip_start_wait();
     leader.initialize([(1, node)].into()).await.unwrap();
     for key in 0..200_u8 {
         leader.write(Command::Put { key: key.to_string(), value: value(key) }).await.unwrap();

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openconsensus::{
@@ -80,6 +81,10 @@ where
 
     fn message_bytes_max(&self) -> Option<u64> {
         self.network.message_bytes_max()
+    }
+
+    fn reconnect_delay(&self) -> Duration {
+        self.network.reconnect_delay()
     }
 
     fn peer_schema(&self, peer: u64, node: &String) -> BoxFuture<'static, Result<Schema, NetworkError>> {

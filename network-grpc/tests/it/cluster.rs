@@ -206,6 +206,7 @@ async fn joining_node_gets_snapshot_and_becomes_voter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_stops_with_last_handle() {
     let node = Running::start(Stores::new(1), config(), "127.0.0.1:0").await;
+    node.raft.skip_start_wait();
     node.raft.initialize(BTreeMap::from([(1, node.address.clone())])).await.unwrap();
     node.raft.wait(DEADLINE).leader_is(1).await.unwrap();
     let Running { raft, serving, network, .. } = node;
@@ -259,6 +260,7 @@ async fn snapshot_resumes_after_connection_breaks() {
     let tuning = Tuning { log_hold_entries_max: 0, ..config().tuning };
     let config = Config { log_keep_entries: 0, tuning, ..config() };
     let first = Running::start(Stores::new(1), config.clone(), "127.0.0.1:0").await;
+    first.raft.skip_start_wait();
     first.raft.initialize(BTreeMap::from([(1, first.address.clone())])).await.unwrap();
     first.raft.wait(DEADLINE).leader().await.unwrap();
     for number in 0..30 {

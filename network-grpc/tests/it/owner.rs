@@ -28,6 +28,7 @@ async fn mismatched_network_id_is_rejected_if_node_has_peers() {
     };
     Host::start(1, Config::default(), TokioRuntime, network(2), MemGroups::default()).await.unwrap();
     let raft = start(2).await.unwrap();
+    raft.skip_start_wait();
     raft.initialize([(1, "127.0.0.1:1".into())].into()).await.unwrap();
     raft.wait(crate::common::DEADLINE).leader().await.unwrap();
     raft.shutdown().await;

@@ -24,6 +24,7 @@ fn a_learner_on_smol_gets_a_snapshot_and_entries() {
         }
         let [(leader, _, first), (learner, state, second)] = &nodes[..] else { unreachable!() };
         let put = |key: &str| Command::Put { key: key.into(), value: b"v".to_vec() };
+        leader.skip_start_wait();
         leader.initialize([(1, first.local_addr().to_string())].into()).await.unwrap();
         leader.write(put("before")).await.unwrap();
         leader.purge_log(leader.snapshot().await.unwrap().last.index).await.unwrap();

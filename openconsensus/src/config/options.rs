@@ -32,7 +32,6 @@ pub struct NodeOptions {
     pub(super) snapshot_policy: Option<SnapshotPolicy>,
     pub(crate) lacks_load_control: bool,
     pub(crate) keeps_slow_leader: bool,
-    pub(crate) lacks_immediate_election: bool,
     former_members_max: Option<usize>,
 }
 
@@ -107,14 +106,6 @@ impl NodeOptions {
     #[must_use]
     pub fn without_load_control(mut self) -> Self {
         self.lacks_load_control = true;
-        self
-    }
-
-    /// Has a sole voter wait for its election timeout or a request to campaign. The service crate first checks for copies of the node.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_immediate_election(mut self) -> Self {
-        self.lacks_immediate_election = true;
         self
     }
 

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::FutureExt;
 
@@ -10,7 +11,7 @@ use super::state::published::Published;
 use super::state::task::spawn_boxed;
 use crate::config::ValidConfig;
 use crate::engine::{Engine, Input, Recovered};
-use crate::error::StartError;
+use crate::error::{StartError, history_conflict};
 use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
@@ -25,6 +26,7 @@ use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
 use super::snapshot::first_flush::FirstFlush;
 use super::state::log_hold::LogHold;
+use super::state::missed_calls::MissedCalls;
 use super::state::shared::{Budgets, Shared};
 use super::stores::applier::Applier;
 use super::stores::catch_up::catch_up;
@@ -32,6 +34,9 @@ use super::stores::log::LogWriter;
 use super::stores::machine::Machine;
 use super::worker::{Worker, WorkerEvent, WorkerHandle};
 use super::write::admission::Admission;
+
+/// The host ends the start wait of its nodes. No peer can reach them before it has opened all groups.
+const UNTIL_HOST_SERVES: Duration = Duration::from_secs(24 * 3600);
 
 /// Starts a standalone node.
 pub(crate) async fn start_standalone<C: TypeConfig>(
@@ -72,6 +77,10 @@ impl<C: TypeConfig> Workers<C> {
             handle
         };
         Self { handles: (0..count.max(1)).map(spawn).collect(), budgets }
+    }
+
+    pub(crate) fn missed_calls(&self) -> &MissedCalls {
+        &self.budgets.missed_calls
     }
 
     /// Fibonacci hashing, which also spreads ids that share a stride.
@@ -134,6 +143,9 @@ async fn start<C: TypeConfig>(
     (mut log, mut state_machine): (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
 ) -> Result<Arc<Shared<C>>, StartError> {
     let state = load(&mut log).await?;
+    if let Some(missed) = state.hard_state.contradicted_at {
+        return Err(StartError::HistoryConflict(history_conflict(missed)));
+    }
     let (recovered, snapshot_bytes, mut cached) =
         recover(id, &runtime, config.tuning.append_bytes_max, state, &mut log, &mut state_machine).await?;
     check_ids(id, &recovered, network)?;
@@ -153,6 +165,9 @@ async fn start<C: TypeConfig>(
     let now = runtime.now();
     let stored = log_state(&recovered);
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
+    let start_wait =
+        if context.is_some() { UNTIL_HOST_SERVES } else { config.start_wait(network.reconnect_delay()) };
+    engine.set_start_wait(now, start_wait);
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
     if flush.is_some() {

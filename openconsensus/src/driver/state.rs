@@ -6,6 +6,7 @@ pub(super) mod incoming;
 pub(super) mod integrity;
 pub(super) mod leadership;
 pub(super) mod log_hold;
+pub(super) mod missed_calls;
 pub(super) mod panic_streak;
 pub(super) mod published;
 pub(super) mod shared;

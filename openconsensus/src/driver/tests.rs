@@ -46,6 +46,7 @@ impl Node {
         let starting =
             Raft::start(1, config, runtime.clone(), network.clone(), log.clone(), state_machine.clone());
         let raft = runtime.run_until(starting).unwrap().unwrap();
+        raft.skip_start_wait();
         Self { runtime, log: log.clone(), state_machine: state_machine.clone(), network, raft }
     }
 

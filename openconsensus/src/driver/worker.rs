@@ -13,6 +13,7 @@ use crate::config::ValidConfig;
 use crate::driver::replica::Replica;
 use crate::driver::round::Round;
 use crate::driver::state::backlog::Counted;
+use crate::driver::state::missed_calls::MissedCalls;
 use crate::driver::state::shared::{Budgets, Resources};
 use crate::driver::state::task::guarded;
 use crate::driver::stores::offload::Yields;
@@ -73,6 +74,7 @@ pub(crate) struct Worker<C: TypeConfig> {
     counted: Vec<Counted>,
     timer: Timer,
     pacing: Pacing,
+    missed_calls: Arc<MissedCalls>,
 }
 
 impl<C: TypeConfig> Worker<C> {
@@ -85,6 +87,7 @@ impl<C: TypeConfig> Worker<C> {
         budgets: Option<Budgets<C>>,
     ) -> (Box<Self>, WorkerHandle<C>) {
         let round = Round::new(id, config, Box::new((runtime.clone(), network.clone())));
+        let missed_calls = budgets.as_ref().map(|budgets| budgets.missed_calls.clone()).unwrap_or_default();
         let host = budgets.map(|budgets| (budgets, round.histograms.clone()));
         let resources = Resources { clock: Arc::new(runtime.clone()), run_queue: Arc::default(), host };
         let events = Arc::default();
@@ -97,6 +100,7 @@ impl<C: TypeConfig> Worker<C> {
             counted: Vec::new(),
             timer: Timer::new(resources.clock.clone()),
             pacing: Pacing::new(round.now, resources.host.is_none()),
+            missed_calls,
             round,
         };
         (Box::new(worker), WorkerHandle { resources, events: Arc::downgrade(&events) })
@@ -170,7 +174,8 @@ impl<C: TypeConfig> Worker<C> {
             match event {
                 WorkerEvent::Start(replica) => self.slots.insert(replica),
                 WorkerEvent::Messages(messages, counted) => {
-                    messages.into_iter().for_each(|message| self.slots.route(message));
+                    let missed = |group| self.missed_calls.record(group, self.round.now);
+                    messages.into_iter().for_each(|message| self.slots.route(message, missed));
                     self.counted.push(counted);
                 }
                 WorkerEvent::Close => self.events = None,

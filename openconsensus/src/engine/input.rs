@@ -81,7 +81,7 @@ pub enum Input<C: TypeConfig> {
         request: RequestId,
     },
     /// Bootstrap a cluster. This node is the first voter; the other `nodes` become voters once they have caught up.
-    /// Reply: `Initialized` or `InitializeFailed`.
+    /// With no other node, it waits for the end of the [start wait](super::Engine::set_start_wait). Reply: `Initialized` or `InitializeFailed`.
     #[doc(alias = "bootstrap")]
     Initialize {
         /// The request id.
@@ -121,6 +121,11 @@ pub enum Input<C: TypeConfig> {
     Campaign,
     /// Like `Campaign`, without a pre-vote. The higher term deposes a healthy leader.
     ForceCampaign,
+    /// End the [start wait](super::Engine::set_start_wait) at this time, unless it ends earlier.
+    EndStartWait {
+        /// The time. That of the step ends the wait at once.
+        at: Instant,
+    },
     /// The clock was paused or has jumped, so more time has passed than the steps show. Ends a leader's lease. Step with it before any
     /// other input of that time. Leases tolerate unreported pauses that total a sixteenth of
     /// [`election_timeout_ms`](crate::Config::election_timeout_ms) within twice that timeout.

@@ -3,6 +3,7 @@
 //! That state is in the private fields of [`Engine`], which only this module and its children can reach. The optional
 //! features are siblings of this module. They read the state through [`status`], and act through the [`boundary`].
 
+mod alone;
 mod apply;
 pub(super) mod boundary;
 pub(super) mod collect;
@@ -16,6 +17,7 @@ pub(super) mod leader;
 pub(super) mod log;
 mod membership;
 mod memory;
+mod old_copy;
 pub(super) mod progress;
 mod read;
 mod receive;
@@ -29,8 +31,8 @@ mod zones;
 
 use std::time::{Duration, Instant};
 
-use crate::config::ValidConfig;
-use crate::error::LeaderHint;
+use crate::config::{RECONNECT_DELAY, ValidConfig};
+use crate::error::{LeaderHint, history_conflict};
 use crate::message::{Body, Message, VoteKind};
 use crate::monitoring::metrics::{Counters, Stranger};
 use crate::types::{ClusterId, HardState, Index, LogId, Membership, StoreId, Term, TypeConfig};
@@ -43,6 +45,7 @@ use super::quiesce::Quiescence;
 use super::schemas::SchemaGate;
 use super::timer::{Rng, Timer, Timers};
 use super::{Input, Recovered, Reply, RequestId, WriteId, fingerprint};
+use alone::LoneBootstrap;
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use forward::Forwarded;
@@ -101,6 +104,7 @@ pub struct Engine<C: TypeConfig> {
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
     claim: Option<Box<Claim>>,
+    lone_bootstraps: Vec<LoneBootstrap<C>>,
     codecs: CodecGate<C>,
     /// The latest sender whose message was rejected as misaddressed or invalid, and when.
     rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
@@ -159,9 +163,9 @@ fingerprint! { Engine<C> {
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies and compares states.
-    // A revealed loss is only reported. No model removes enough members for their order to matter.
+    // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in, lone_bootstraps
 } }
 
 /// Why the driver should queue writes for now.
@@ -216,14 +220,17 @@ fingerprint!(LeaderContact<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
     /// Starts a follower from the recovered state. The first leader of a [split-off](crate::AppliedState::split_off) group
-    /// instead leads as soon as its first write is durable. A sole voter campaigns at its first [`Input::Timeout`], which is due at once.
+    /// instead leads as soon as its first write is durable. A sole voter campaigns after the [start wait](Self::set_start_wait).
     ///
     /// Safety requires [a store id and a new seed](super::driving#store-id-and-seed) in `recovered`.
     ///
     /// # Errors
     ///
-    /// `recovered` is inconsistent. The node has lost durable state and must not vote.
+    /// `recovered` is inconsistent, or [contradicted](HardState::contradicted_at). The node has lost durable state and must not vote.
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
+        if let Some(missed) = recovered.hard_state.contradicted_at {
+            return Err(history_conflict(missed));
+        }
         let first_hard_state = recovered.first_hard_state();
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
         let log = Log::recover(&recovered)?;
@@ -242,7 +249,7 @@ impl<C: TypeConfig> Engine<C> {
             voted_for: recovered.hard_state.voted_for,
             claimed_by: recovered.hard_state.cluster,
             promise_ms: recovered.hard_state.promise_ms,
-            contradicted_at: recovered.hard_state.contradicted_at,
+            contradicted_at: None,
             diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
             log,
@@ -262,6 +269,7 @@ impl<C: TypeConfig> Engine<C> {
             former_members: FormerMembers::default(),
             joining: None,
             claim: None,
+            lone_bootstraps: Vec::new(),
             schemas: SchemaGate::default(),
             codecs: CodecGate::default(),
             rejected_sender: None,
@@ -289,9 +297,8 @@ impl<C: TypeConfig> Engine<C> {
         engine.restart_election_timer(now);
         if first_hard_state.is_some() {
             engine.start_first_term(now);
-        } else {
-            engine.hasten_sole_election(now);
         }
+        engine.set_start_wait(now, engine.config.start_wait(RECONNECT_DELAY));
         engine.recover_claim(now);
         engine.hold_recovered_log();
         engine.wake_others();
@@ -352,6 +359,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::HandOver { request } => self.on_shutdown_transfer(now, request),
             Input::Campaign => self.on_campaign(now, VoteKind::Pre),
             Input::ForceCampaign => self.on_campaign(now, VoteKind::Normal),
+            Input::EndStartWait { at } => self.shorten_start_wait(now, at),
             Input::ClockJumped => self.on_clock_jump(),
             Input::PauseElections { paused } => self.on_pause_elections(now, paused),
             Input::PauseHeartbeats { paused } => self.heartbeats_paused = paused,
@@ -413,6 +421,7 @@ impl<C: TypeConfig> Engine<C> {
     fn on_timeout(&mut self, now: Instant) {
         while let Some(timer) = self.timers.take_due(now) {
             match timer {
+                Timer::Start => self.end_start_wait(now),
                 Timer::Election => self.on_election_timeout(now),
                 Timer::Tick if self.as_leader().is_some() => self.tick(now),
                 Timer::Tick => self.tick_follower(now),
@@ -439,6 +448,7 @@ impl<C: TypeConfig> Engine<C> {
                 messages.push((peer, message));
             }
         });
+        self.stop_if_contradicted();
         self.log_disk_recovery(now, was_stalled);
         if !self.held_replies.is_empty() {
             let writes = &self.writes;

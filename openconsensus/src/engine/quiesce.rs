@@ -117,6 +117,7 @@ fn is_request<C: TypeConfig>(input: &Input<C>) -> bool {
         ),
         Input::Timeout
         | Input::TimeOfDay { .. }
+        | Input::EndStartWait { .. }
         | Input::LeaderLives { .. }
         | Input::HostSilent { .. }
         | Input::HostDown { .. }

@@ -7,6 +7,8 @@ use super::fingerprint;
 /// The purpose of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
+    /// End the start wait.
+    Start,
     /// Start or restart an election.
     Election,
     /// Run the periodic work of a leader, or of a follower that is quiesced or waking.
@@ -29,7 +31,8 @@ pub(super) enum Timer {
 }
 
 /// The order in which timers fire when several are due.
-const TIMERS: [Timer; 9] = [
+const TIMERS: [Timer; 10] = [
+    Timer::Start,
     Timer::Election,
     Timer::Tick,
     Timer::Read,

@@ -34,8 +34,8 @@ impl<C: TypeConfig> Raft<C> {
     /// running with empty stores. Call it on one node, or with the same list on several, of which one then
     /// proceeds.
     ///
-    /// It is safe at every start while another of the `nodes` keeps its data. Otherwise a lost disk can lead
-    /// to [a second cluster](crate::guide::membership#bootstrap).
+    /// It is safe at every start while another of the `nodes` keeps its data. If `nodes` names only this node, the call first lets the
+    /// [start wait](crate::guide::identity#the-start-wait) pass, and fails if a cluster calls the node meanwhile.
     ///
     /// Returns when all nodes are voters. Writes wait until then.
     ///
@@ -133,6 +133,7 @@ impl<C: TypeConfig> Raft<C> {
         &self,
         target: Option<C::NodeId>,
     ) -> Result<C::NodeId, TransferError<C>> {
+        self.await_sole_election().await;
         let clock = &*self.shared().clock;
         let pause = Duration::from_millis(self.shared().config().heartbeat_interval_ms());
         let deadline = clock.now() + catch_up_patience(&self.shared().config());
@@ -280,7 +281,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     /// Campaigns now, as if the election timeout had passed. With [`pre_vote`](crate::Tuning::pre_vote), this cannot
-    /// depose a healthy leader. Does nothing on a leader or non-voter.
+    /// depose a healthy leader. Does nothing on a leader or non-voter. A sole voter [skips its start wait](Self::skip_start_wait).
     ///
     /// # Errors
     ///

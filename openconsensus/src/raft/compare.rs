@@ -28,6 +28,7 @@ impl<C: TypeConfig> Raft<C> {
     /// See [`CompareError`]. Divergence is not an error: check [`Comparison::diverged`].
     #[doc(alias("consistency_check", "hashkv", "checksum"))]
     pub async fn compare_replicas(&self, timeout: Duration) -> Result<Comparison<C>, CompareError<C>> {
+        self.await_sole_election().await;
         let (reply, comparison) = oneshot::channel();
         let deadline = deadline_after(&*self.shared().clock, timeout);
         self.push(Event::Compare(Box::new(CompareCall { deadline, reply })))?;

@@ -69,6 +69,7 @@ impl<C: TypeConfig> Raft<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
+        self.await_sole_election().await;
         self.admit_change(&change).await?;
         match self.call_engine(Input::ChangeMembership { request: UNASSIGNED_ID, change, expected }).await? {
             Reply::MembershipChanged { log_id } => Ok(log_id),
@@ -97,6 +98,7 @@ impl<C: TypeConfig> Raft<C> {
         wait: Option<Duration>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
         if wait.is_some() {
+            self.await_sole_election().await;
             check_leads(&self.metrics().latest())?;
         }
         let log_id =
@@ -144,6 +146,7 @@ impl<C: TypeConfig> Raft<C> {
         let peer_of = move |metrics: &RaftMetrics<C>| {
             metrics.peers.get(&id).filter(|_| metrics.membership.membership.is_member(id)).cloned()
         };
+        self.await_sole_election().await;
         check_leads(&self.metrics().latest())?;
         let seen = RefCell::new((progress, None));
         let is_finished = move |metrics: &RaftMetrics<C>| {

@@ -316,6 +316,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftNetwork<C> for ByteNetwork<C, K> {
         Some(BATCH_BYTES_MAX as u64)
     }
 
+    fn reconnect_delay(&self) -> Duration {
+        self.inner.lanes.limits().reconnect_delay()
+    }
+
     /// Nothing is cached: without a connection, nothing shows that the peer has restarted with another build.
     fn peer_schema(
         &self,

@@ -17,8 +17,10 @@ use std::future::{Future, ready};
 use std::marker::PhantomData;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::codec::CommandGuard;
+use crate::config::RECONNECT_DELAY;
 use crate::error::Fatal;
 use crate::host::Host;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
@@ -105,6 +107,13 @@ pub struct RequestNetworkLimits {
     /// The backoff doubles with each failure, up to this. Keep it below the election timeout, so that a returning peer
     /// hears from the leader in time. Default 200.
     pub backoff_ms_max: u64,
+}
+
+impl RequestNetworkLimits {
+    /// The transport may have a backoff of its own, which these limits do not show.
+    pub(crate) fn reconnect_delay(&self) -> Duration {
+        Duration::from_millis(self.backoff_ms_max).max(RECONNECT_DELAY)
+    }
 }
 
 impl Default for RequestNetworkLimits {
@@ -244,6 +253,10 @@ where
 
     fn message_bytes_max(&self) -> Option<u64> {
         self.inner.transport.message_bytes_max()
+    }
+
+    fn reconnect_delay(&self) -> Duration {
+        self.inner.lanes.limits().reconnect_delay()
     }
 
     fn peer_schema(

@@ -24,7 +24,7 @@ use super::readiness::Health;
 use super::usage::Usage;
 use super::{
     Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, compare, disk_full, fencing,
-    initialize, leader, moved, priorities, retired, sole_voter, stores, witness, zone,
+    initialize, leader, moved, priorities, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
@@ -246,7 +246,6 @@ fn spawn_tasks(
     tasks.spawn(
         fencing::run(targets, guard, discovery.clone(), &info.address, plan).map(|never| match never {}),
     );
-    tasks.spawn(sole_voter::campaign(raft.clone(), discovery.gate().clone(), &info.address).map(Ok));
     tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan).map(Ok));
     if !plan.priorities.is_empty() {
         let list = Vec::from_iter(plan.priorities.iter().map(|(at, priority)| format!("{at}={priority}")));

@@ -38,7 +38,7 @@ impl<S: Store> Stores<S> {
         plan: &Plan,
         network: GrpcNetwork<S::Types, S::Codec>,
     ) -> Result<Raft<S::Types>> {
-        let (config, options) = (plan.config.clone(), plan.raft_options().without_immediate_election());
+        let (config, options) = (plan.config.clone(), plan.raft_options());
         let runtime = HeldRuntime::new(plan);
         let started = match self {
             Self::Full(log, state) => {

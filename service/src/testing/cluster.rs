@@ -71,7 +71,7 @@ impl<P: Service> Cluster<P> {
             let builder = builder.id(id).initial_members((1..).zip(addresses.clone()));
             let builder = configure(builder.disk_reserve_bytes(0).log_segment_bytes(1 << 20));
             drop(listener);
-            members.push(Member { node: Some(builder.start().await?), builder });
+            members.push(Member { node: Some(start(&builder).await?), builder });
         }
         for node in members.iter().filter_map(|member| member.node.as_ref()) {
             let wait = node.raft().wait(TIMEOUT);
@@ -138,7 +138,7 @@ impl<P: Service> Cluster<P> {
     pub async fn restart(&mut self, id: u64) -> Result<()> {
         self.stop(id).await?;
         let member = self.member(id)?;
-        member.node = Some(member.builder.start().await?);
+        member.node = Some(start(&member.builder).await?);
         Ok(())
     }
 
@@ -153,6 +153,13 @@ impl<P: Service> fmt::Debug for Cluster<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cluster").field("addresses", &self.addresses).finish_non_exhaustive()
     }
+}
+
+/// These nodes lose no data, so a sole voter need not wait for a call of its cluster.
+async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
+    let node = builder.start().await?;
+    node.raft().skip_start_wait();
+    Ok(node)
 }
 
 /// Binds a port that this process has not handed out before, because a stopped node does not hold its own.

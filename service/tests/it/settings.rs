@@ -53,14 +53,8 @@ fn fields(value: &impl Debug) -> Defaults {
     let debug = format!("{value:?}").replace(" {", ",").replace(" }", "");
     let fields = debug.split(", ").filter_map(|field| field.split_once(": "));
     // One only groups other fields. The others are private, and set by hidden methods, or under other names.
-    let unlisted = [
-        "tuning",
-        "lacks_load_control",
-        "keeps_slow_leader",
-        "lacks_immediate_election",
-        "former_members_max",
-        "priorities_by_address",
-    ];
+    let unlisted =
+        ["tuning", "lacks_load_control", "keeps_slow_leader", "former_members_max", "priorities_by_address"];
     let settings = fields.filter(|(name, _)| !unlisted.contains(name));
     let defaults = settings.map(|(name, value)| {
         let is_unset = ["None", "NodeOptions"].contains(&value) || no_ids.iter().any(|id| id == value);

@@ -1,7 +1,7 @@
 //! One node of the harness: an engine, what it has on its disk, and its state machine.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use openconsensus::engine::{Apply, Engine, Input, LogWrite, Recovered, Reply, RequestId, SnapshotId};
 use openconsensus::{
@@ -88,6 +88,8 @@ pub struct Node {
     pub arrivals: BTreeMap<RequestId, Arrival>,
     pub replies: BTreeMap<RequestId, Reply<Test>>,
     pub starts: u64,
+    /// Whether the engine keeps its start wait. Otherwise a sole voter campaigns at once.
+    pub has_start_wait: bool,
     /// The node's host, in clusters that can quiesce.
     pub host: Option<Host>,
     /// Whether it can quiesce without `host`, because the simulator runs another failure detector for it.
@@ -118,6 +120,7 @@ impl Node {
             arrivals: BTreeMap::new(),
             replies: BTreeMap::new(),
             starts: 0,
+            has_start_wait: false,
             host: None,
             is_monitored: false,
             requested_zones: BTreeMap::new(),
@@ -162,7 +165,10 @@ impl Node {
         let snapshot = intact.map_or(LogId::ZERO, |image| image.applied.last_applied);
         let recovered = self.disk.recover(self.id, seed, applied, snapshot);
         let recovered = Recovered { is_watched: self.host.is_some() || self.is_monitored, ..recovered };
-        self.engine = Some(Engine::new(config.clone(), recovered, now)?);
+        let engine = self.engine.insert(Engine::new(config.clone(), recovered, now)?);
+        if !self.has_start_wait {
+            engine.set_start_wait(now, Duration::ZERO);
+        }
         Ok(())
     }
 

@@ -151,7 +151,9 @@ async fn start(
     config: Config,
     (log, machine): (impl RaftLogStorage<Kv>, impl RaftStateMachine<Kv>),
 ) -> Raft<Kv> {
-    Raft::start(1, config, TokioRuntime, MemNetwork::new(1).node(1), log, machine).await.unwrap()
+    let raft = Raft::start(1, config, TokioRuntime, MemNetwork::new(1).node(1), log, machine).await.unwrap();
+    raft.skip_start_wait();
+    raft
 }
 
 /// Bootstraps a single node, and writes the key `fault` between two others in one batch. Returns the index of its entry.
@@ -222,7 +224,10 @@ async fn host_names_the_entry_of_each_group() {
         let (identity, options) = (Identity::new("test", 1), Default::default());
         let groups =
             RedbGroups::open_with(&dir, &identity, Program::default(), PostcardCodec, &options).unwrap();
-        Host::start(1, config(), TokioRuntime, MemNetwork::<Kv>::new(1).node(1), groups).await.unwrap()
+        let host =
+            Host::start(1, config(), TokioRuntime, MemNetwork::<Kv>::new(1).node(1), groups).await.unwrap();
+        host.skip_start_wait();
+        host
     };
     let (host, mut indexes) = (start().await, Vec::new());
     for (group, fault) in (1..).zip(FAULTS) {

@@ -191,6 +191,7 @@ impl DurableCluster {
             let (runtime, (log, machine)) = (CrashRuntime::new(self.starts), self.open::<S>(id));
             let (reader, network) = (S::reader(&machine), self.network.node(id));
             let raft = Raft::start(id, config.clone(), runtime.clone(), network, log, machine).await.unwrap();
+            raft.skip_start_wait();
             self.network.connect(raft.clone());
             self.nodes.insert(id, Node { raft, reader, runtime });
         }
@@ -348,7 +349,7 @@ async fn run_scenario<S: Store>() {
 
     let snapshot = Backup::open_with_codec(&file, MessagePackCodec).unwrap().snapshot().unwrap();
     let (log, machine) = cluster.open::<S>(9);
-    restore_cluster(9, address(9), TokioRuntime, log, machine, snapshot).await.unwrap();
+    restore_cluster(9, [(9, address(9))].into(), TokioRuntime, log, machine, snapshot).await.unwrap();
     cluster.expected = backed_up;
     cluster.start::<S>([9]).await;
     cluster.write(90..95, "restored").await;

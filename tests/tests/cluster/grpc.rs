@@ -319,7 +319,9 @@ async fn known_bug_node_joins_only_one_cluster() {
     other.start_on(3, "second cluster", server).await;
     let first = nodes.node(1, |node| node.raft.clone()).await.unwrap();
     let third = other.node(3, |node| node.raft.clone()).await.unwrap();
+    first.skip_start_wait();
     first.initialize([(1, nodes.addresses[&1].clone())].into()).await.unwrap();
+    third.skip_start_wait();
     third.initialize([(3, address)].into()).await.unwrap();
     for raft in [&first, &third] {
         eventually("a leader that is ready", || {

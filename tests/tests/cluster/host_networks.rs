@@ -26,6 +26,7 @@ async fn start(id: u64, network: impl RaftNetwork<Kv>) -> Host<Kv> {
 async fn check(hosts: &Hosts, addresses: &BTreeMap<u64, String>) {
     for group in 1..=2 {
         let raft = hosts[&1].open(group, 1).await.unwrap();
+        raft.skip_start_wait();
         raft.initialize([(1, addresses[&1].clone())].into()).await.unwrap();
         raft.add_learner(2, addresses[&2].clone(), None).await.unwrap();
         eventually("quiescence", || raft.metrics().latest().is_resting.then_some(()).ok_or("awake")).await;

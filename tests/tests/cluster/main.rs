@@ -15,6 +15,7 @@ mod host_networks;
 mod hosts;
 mod joining;
 mod known_bugs;
+mod late_leader;
 mod limits;
 mod linearizability;
 mod membership;

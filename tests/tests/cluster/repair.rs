@@ -256,9 +256,16 @@ async fn backup_restores_to_cluster_with_other_members() {
     new.stop(5).await;
     let state_machine = || MemStateMachine::persistent(&new.machine_disk(5));
     let (log, node) = (new.log(5), Cluster::address(5));
-    restore_cluster(5, node.clone(), CrashRuntime::new(7), log.clone(), state_machine(), backup)
-        .await
-        .unwrap();
+    restore_cluster(
+        5,
+        [(5, node.clone())].into(),
+        CrashRuntime::new(7),
+        log.clone(),
+        state_machine(),
+        backup,
+    )
+    .await
+    .unwrap();
     new.start(5).await;
     assert_eq!(new.elect_among(&[5]).await, 5);
     assert_eq!(new.reader(5).view().checksum(), view.checksum());
@@ -268,7 +275,8 @@ async fn backup_restores_to_cluster_with_other_members() {
     // A restore never overwrites existing data.
     new.stop(5).await;
     let backup = old.raft(leader).open_snapshot(0).await.unwrap();
-    let rejected = restore_cluster(5, node, CrashRuntime::new(7), log, state_machine(), backup).await;
+    let rejected =
+        restore_cluster(5, [(5, node)].into(), CrashRuntime::new(7), log, state_machine(), backup).await;
     assert!(matches!(rejected, Err(RepairError::NotEmpty { .. })), "{rejected:?}");
     new.start(5).await;
     new.elect_among(&[2, 5, 6]).await;
@@ -300,7 +308,9 @@ async fn log_ids_increase_across_restore_and_recovery() {
             cluster.start(3).await;
             cluster.stop(3).await;
             let (node, state) = (Cluster::address(3), MemStateMachine::persistent(&cluster.machine_disk(3)));
-            restore_cluster(3, node, CrashRuntime::new(7), cluster.log(3), state, backup).await.unwrap();
+            restore_cluster(3, [(3, node)].into(), CrashRuntime::new(7), cluster.log(3), state, backup)
+                .await
+                .unwrap();
         } else {
             recover(&cluster, 3).await;
         }

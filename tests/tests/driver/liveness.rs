@@ -8,6 +8,7 @@ mod catch_up;
 mod differential;
 mod draining;
 mod fleet;
+mod founders;
 mod group_commit;
 mod host_calls;
 mod hung_calls;

@@ -1,9 +1,7 @@
-//! A sole voter's start: it leads at once, unless it may owe a lease promise.
+//! A sole voter's start without the start wait: it leads at once, unless it may owe a lease promise.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{
-    AppendResult, Body, ClusterId, Config, MembershipChange, Message, NodeOptions, VoteKind,
-};
+use openconsensus::{AppendResult, Body, ClusterId, Config, MembershipChange, Message, VoteKind};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
 use crate::identity::{add, initialize, place_store};
@@ -61,7 +59,7 @@ fn founder_that_has_never_led_serves_at_once() {
 }
 
 #[test]
-fn sole_voter_that_is_paused_or_deferred_campaigns_only_on_request() {
+fn sole_voter_that_is_paused_or_waits_campaigns_only_on_request() {
     for is_paused in [false, true] {
         let mut cluster = led_alone(leases());
         cluster.crash(1);
@@ -69,8 +67,8 @@ fn sole_voter_that_is_paused_or_deferred_campaigns_only_on_request() {
             cluster.restart(1);
             cluster.step(1, Input::PauseElections { paused: true });
         } else {
-            let options = NodeOptions::default().without_immediate_election();
-            cluster.restart_with(1, &leases().validate().unwrap().with_options(options));
+            cluster.node_mut(1).has_start_wait = true;
+            cluster.restart(1);
         }
         cluster.run(PROMISE_MS / 2);
         assert!(!cluster.is_leader(1));
@@ -156,4 +154,21 @@ fn leader_that_has_removed_the_other_voters_serves_at_once() {
     cluster.settle();
     restart(&mut cluster, 1);
     assert_serves_at_once(&mut cluster, 1);
+}
+
+/// The leader that has removed itself has uncommitted entries that the sole voter lacks, and its messages arrive late.
+#[test]
+fn late_messages_of_the_previous_leader_do_not_stop_a_sole_voter() {
+    let mut cluster = left_alone(false);
+    cluster.heal();
+    cluster.write(1, 7);
+    cluster.run_timers(PROMISE_MS / 2);
+    let late = cluster.intercept(|letter| letter.to == 2);
+    assert!(late.iter().any(Letter::is_append) && late.iter().any(Letter::is_heartbeat));
+    cluster.isolate(&[2]);
+    restart(&mut cluster, 2);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    cluster.heal();
+    late.into_iter().for_each(|letter| cluster.deliver(letter));
+    assert_serves_at_once(&mut cluster, 2);
 }

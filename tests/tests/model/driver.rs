@@ -186,7 +186,10 @@ impl System {
             recover(self.engine_id(id), node.starts, disk, &node.machine, node.snapshot.as_deref());
         let recovered = Recovered { is_watched: self.may_quiesce, ..recovered };
         match Engine::new(config, recovered, node.now) {
-            Ok(engine) => node.engine = engine,
+            Ok(engine) => {
+                node.engine = engine;
+                node.engine.set_start_wait(node.now, std::time::Duration::ZERO);
+            }
             // An engine may reject a disk that an injected fault has corrupted, which ends this path. It must accept
             // every other disk.
             Err(_) if self.fault != Fault::Nothing => {

@@ -139,11 +139,14 @@ impl Node {
     ) -> Self {
         let machine = Arc::new(machine);
         let recovered = Recovered { is_watched: may_quiesce, ..recover(id, 0, &mut disk, &machine, None) };
-        let engine = Engine::new(config.clone(), recovered, start());
+        let mut engine =
+            Engine::new(config.clone(), recovered, start()).expect("the initial disks are valid");
+        // The wait only delays, so the model has more behaviours without it.
+        engine.set_start_wait(start(), std::time::Duration::ZERO);
         let disk = Arc::new(disk);
         Self {
             id,
-            engine: engine.expect("the initial disks are valid"),
+            engine,
             now: start(),
             view: disk.clone(),
             disk,

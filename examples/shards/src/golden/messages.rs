@@ -240,6 +240,7 @@ async fn host_log_command_guard_accepts_every_command() {
     assert!(log.command_guard().is_some());
     let network = GrpcNetwork::<Shard, PostcardCodec>::new(GrpcConfig::new("shards"), 1).unwrap();
     let raft = Raft::start(2001, Config::default(), TokioRuntime, network, log, machine).await.unwrap();
+    raft.skip_start_wait();
     raft.initialize([(2001, String::new())].into()).await.unwrap();
     for command in commands().into_iter().chain(directory_commands().map(Command::Directory)) {
         // The region may reject the command, but only after it was committed.

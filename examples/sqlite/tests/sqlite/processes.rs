@@ -223,9 +223,16 @@ async fn a_backup_restores_from_its_file_alone() {
     let backup = Backup::open_with_codec(file, Codec).unwrap().snapshot().unwrap();
     let address = free_addresses(1).unwrap()[0].to_string();
     let log = Log::open(new.path()).unwrap();
-    restore_cluster(7, address.clone(), TokioRuntime, log, State::open(new.path()).unwrap(), backup)
-        .await
-        .unwrap();
+    restore_cluster(
+        7,
+        [(7, address.clone())].into(),
+        TokioRuntime,
+        log,
+        State::open(new.path()).unwrap(),
+        backup,
+    )
+    .await
+    .unwrap();
     let mut node = spawn(7, &address, new.path());
     assert_eq!(call(&mut node, "put 3 again"), "version 2");
     assert_eq!(call(&mut node, "get 2"), "word2, version 1");

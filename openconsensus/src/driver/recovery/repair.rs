@@ -1,5 +1,7 @@
 //! Disaster recovery: creates a cluster from a survivor's stores or from a backup.
 
+use std::collections::BTreeMap;
+
 use anyerror::AnyError;
 
 use crate::codec::MembershipGuard;
@@ -107,9 +109,12 @@ where
     bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
 }
 
-/// Creates a cluster with the single member `id` from a backup taken with
-/// [`Raft::open_snapshot`](crate::Raft::open_snapshot). The stores must be empty and unused. Reopen them, start the
-/// node, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
+/// Creates a cluster from a backup taken with [`Raft::open_snapshot`](crate::Raft::open_snapshot). `nodes` lists all nodes that the
+/// new cluster is to have, except witnesses. The stores must be empty and unused.
+///
+/// Only the node with the lowest id restores, so the same call on each node creates one cluster, from one backup. That node is at
+/// first the only member. Reopen its stores and start it. Start the others with empty stores, and add them with
+/// [`Raft::change_membership`](crate::Raft::change_membership), which sends them the state.
 ///
 /// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::time#fencing-tokens) keep growing.
 ///
@@ -117,11 +122,12 @@ where
 ///
 /// # Errors
 ///
+/// [`RepairError::NotFounder`] on the other nodes, [`RepairError::NotAMember`] if `nodes` lacks `id`, and
 /// [`RepairError::NotEmpty`] if the stores hold data; nothing changed. [`RepairError::Stores`] if the stores or the
 /// backup are unreadable; start over with empty stores.
 pub async fn restore_cluster<C, R, L, S>(
     id: C::NodeId,
-    node: C::Node,
+    nodes: BTreeMap<C::NodeId, C::Node>,
     runtime: R,
     log: L,
     state_machine: S,
@@ -133,7 +139,7 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
-    restore_cluster_with(id, node, runtime, log, state_machine, backup, RepairOptions::default()).await
+    restore_cluster_with(id, nodes, runtime, log, state_machine, backup, RepairOptions::default()).await
 }
 
 /// Like [`restore_cluster`], with options.
@@ -143,7 +149,7 @@ where
 /// Also [`RepairError::TermTooHigh`]; nothing changed.
 pub async fn restore_cluster_with<C, R, L, S>(
     id: C::NodeId,
-    node: C::Node,
+    nodes: BTreeMap<C::NodeId, C::Node>,
     runtime: R,
     mut log: L,
     mut state_machine: S,
@@ -156,6 +162,7 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
+    let node = founder::<C>(id, nodes)?;
     let term_min = term_min(&options, runtime.wall_clock())?;
     let mut state = load(&mut log).await?;
     check_full(&state, &state_machine)?;
@@ -174,6 +181,18 @@ where
     save_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
     state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
     bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
+}
+
+/// The address of node `id`, if it is the one of `nodes` that restores.
+fn founder<C: TypeConfig>(
+    id: C::NodeId,
+    mut nodes: BTreeMap<C::NodeId, C::Node>,
+) -> Result<C::Node, RepairError> {
+    let node = nodes.remove(&id).ok_or_else(|| RepairError::NotAMember { id: id.to_string() })?;
+    match nodes.keys().find(|other| **other < id) {
+        Some(founder) => Err(RepairError::NotFounder { founder: founder.to_string() }),
+        None => Ok(node),
+    }
 }
 
 pub(super) fn check_full<C: TypeConfig>(

@@ -160,7 +160,8 @@ impl<C: TypeConfig> Replica<C> {
                 }
                 Event::ReadEntry { reader, index } => {
                     let timeout = Duration::from_millis(self.engine.config().tuning.read_timeout_ms);
-                    self.requests.read_entry(index, now + timeout, reader);
+                    let since = self.engine.sole_election_at().unwrap_or(now);
+                    self.requests.read_entry(index, since + timeout, reader);
                 }
                 Event::Receive { from, messages, counted } => {
                     for message in messages {
@@ -254,7 +255,8 @@ impl<C: TypeConfig> Replica<C> {
         let hold = self.engine.write_hold();
         let held_since = self.held_since.take();
         if let Some(WriteHold::Transfer | WriteHold::Founding) = hold {
-            self.limit_hold(now, held_since.unwrap_or(now));
+            // The start wait does not count.
+            self.limit_hold(now, held_since.or_else(|| self.engine.sole_election_at()).unwrap_or(now));
         }
         // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };

@@ -23,10 +23,11 @@ use super::backlog::Backlog;
 use super::event::{Event, Request};
 use super::incoming::Incoming;
 use super::leadership::Leadership;
+use super::missed_calls::MissedCalls;
 use super::published::Published;
 use super::throttle::Throttle;
 
-/// The limits that all nodes of a host share.
+/// The limits and records that all nodes of a host share.
 #[derive(Clone)]
 pub(crate) struct Budgets<C: TypeConfig> {
     throttle: Arc<Throttle<C>>,
@@ -34,12 +35,13 @@ pub(crate) struct Budgets<C: TypeConfig> {
     pub(crate) received: Arc<Backlog>,
     /// Bytes of writes in flight.
     in_flight: Arc<AtomicU64>,
+    pub(crate) missed_calls: Arc<MissedCalls>,
 }
 
 impl<C: TypeConfig> Budgets<C> {
     pub(crate) fn new(config: &ValidConfig) -> Self {
         let received = Arc::new(Backlog::new(config.tuning.receive_bytes_max));
-        Self { throttle: Arc::default(), received, in_flight: Arc::default() }
+        Self { throttle: Arc::default(), received, in_flight: Arc::default(), missed_calls: Arc::default() }
     }
 }
 

@@ -67,7 +67,8 @@ fn other_ways_to_bring_data_name_the_import() {
     block_on(source.build_snapshot()).unwrap();
     let (backup, empty) =
         (block_on(source.current_snapshot()).unwrap().unwrap(), FakeStateMachine::default());
-    let error = block_on(restore_cluster(1, (), FakeRuntime::new(), log, empty, backup)).unwrap_err();
+    let error =
+        block_on(restore_cluster(1, [(1, ())].into(), FakeRuntime::new(), log, empty, backup)).unwrap_err();
     assert!(error.to_string().contains("`import_cluster`"), "{error}");
 
     let (log, machine) = filled(LogId::new(7, 5000));

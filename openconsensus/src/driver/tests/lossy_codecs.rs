@@ -154,7 +154,8 @@ fn change_begun_with_another_codec_stalls_before_it_loses_a_field() {
 fn repair_with_a_lossy_codec_changes_nothing() {
     let (log, machine) = (lossy_log(STORES), FakeStateMachine::default);
     let backup = Snapshot { meta: meta(founded(StoreId::new(9))), data: snapshot_data() };
-    let restored = block_on(restore_cluster(1, (), FakeRuntime::new(), log.clone(), machine(), backup));
+    let restored =
+        block_on(restore_cluster(1, [(1, ())].into(), FakeRuntime::new(), log.clone(), machine(), backup));
     assert_blames(restored.unwrap_err(), "the store ids");
     store(&log, founded(StoreId::new(9)));
     let recovered = block_on(recover_cluster(1, (), FakeRuntime::new(), log.clone(), machine()));

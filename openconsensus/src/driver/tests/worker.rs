@@ -44,6 +44,7 @@ impl Fixture {
         let starting =
             Host::start_with(1, Config::default(), runtime.clone(), network.clone(), stores.clone(), options);
         let fixture = Self { host: runtime.run_until(starting).unwrap().unwrap(), runtime, network, stores };
+        fixture.host.skip_start_wait();
         for group in 0..GROUPS {
             let raft = fixture.finish(fixture.host.open(group, 1)).unwrap();
             fixture.finish(raft.initialize(BTreeMap::from([(1, ())]))).unwrap();

@@ -10,8 +10,8 @@ use crate::driver::state::shared::Shared;
 use crate::driver::state::task::guarded;
 use crate::error::Fatal;
 use crate::message::{Body, Message};
-use crate::types::TypeConfig;
 use crate::types::prefetch::{Depth, prefetch};
+use crate::types::{GroupId, TypeConfig};
 
 use super::group_map::GroupMap;
 
@@ -117,12 +117,18 @@ impl<C: TypeConfig> Slots<C> {
         slot
     }
 
-    /// Queues a message for this round's visit to its recipient, or drops it if that node does not run here.
+    /// Queues a message for this round's visit to its recipient, or drops it if that node does not run here. Calls `missed` if it drops one of
+    /// a leader or candidate.
     #[inline]
-    pub(super) fn route(&mut self, message: Message<C>) {
+    pub(super) fn route(&mut self, message: Message<C>, missed: impl FnOnce(GroupId)) {
         let Some(route) = message.between else { return };
         let found = self.groups.get(&message.recipient.group);
-        let Some(&(_, index)) = found.filter(|(id, _)| *id == route.to) else { return };
+        let Some(&(_, index)) = found.filter(|(id, _)| *id == route.to) else {
+            if message.body.is_from_leader_or_candidate() {
+                missed(message.recipient.group);
+            }
+            return;
+        };
         let at = u32::try_from(self.envelopes.len()).expect("a round has fewer than 2^32 messages");
         self.envelopes.push(Envelope { content: Some((route.from, message)), next: None });
         let (_, last) = self.schedule(index).envelopes.get_or_insert((at, at));

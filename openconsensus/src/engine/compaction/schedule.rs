@@ -118,7 +118,9 @@ mod tests {
         let (mut state, mut builds, mut unsteady) = (AppliedState::default(), 0, 0);
         let initialize = Input::Initialize { request, cluster: ClusterId::new(7), nodes: [(1, ())].into() };
         let writes = (0..1000).map(|command| Input::Write { request, commands: vec![command].into() });
-        for input in [initialize, Input::ForceCampaign].into_iter().chain(writes) {
+        for input in
+            [Input::EndStartWait { at: now }, initialize, Input::ForceCampaign].into_iter().chain(writes)
+        {
             engine.step(now, input);
             while engine.has_effects() {
                 let mut effects = Effects::default();

@@ -128,6 +128,7 @@ mod tests {
     fn leader(config: Config) -> (Engine<U64>, Instant) {
         let start = Instant::now();
         let mut engine = Engine::new(config.validate().unwrap(), Recovered::empty(1, 1), start).unwrap();
+        engine.set_start_wait(start, std::time::Duration::ZERO);
         engine.step(
             start,
             Input::Initialize {

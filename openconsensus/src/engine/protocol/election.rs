@@ -80,19 +80,6 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Election, now + (timeout + self.election_handicap()));
     }
 
-    /// Whether this node is a quorum by itself.
-    pub(super) fn is_sole_voter(&self) -> bool {
-        let membership = self.log.membership();
-        membership.names(self.id, self.store) && membership.is_quorum(|id| id == self.id)
-    }
-
-    /// A sole voter has no leader to wait for and no vote to split, so at its start it waits only for a lease promise.
-    pub(super) fn hasten_sole_election(&mut self, now: Instant) {
-        if self.is_sole_voter() && !self.config.options().lacks_immediate_election {
-            self.timers.set(Timer::Election, self.promise.as_ref().map_or(now, |promise| promise.until()));
-        }
-    }
-
     /// A node that has not heard from a leader for an election timeout campaigns (Raft paper, 5.2). The other branches only withhold that.
     pub(super) fn on_election_timeout(&mut self, now: Instant) {
         if self.is_resting() {
@@ -106,10 +93,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether this node is electable, and neither the operator's pause nor a lease promise holds it back.
+    /// Whether this node is electable, and neither the operator's pause, a lease promise nor the start wait holds it back.
     fn may_campaign_at_timeout(&self, now: Instant) -> bool {
         let is_paused = self.elections_paused && self.pause_yields_at.is_none_or(|at| now < at);
-        !is_paused && !self.is_bound_against(self.id, now) && self.is_electable(now)
+        let is_held = is_paused || self.sole_election_at().is_some();
+        !is_held && !self.is_bound_against(self.id, now) && self.is_electable(now)
     }
 
     /// Whether an election still waits for this node's disk. The write in flight of a sole voter that has not voted belongs to none.
@@ -241,7 +229,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_voter =
             votes_in(self.log.membership()) || votes_in(&self.log.committed_membership().membership);
         let is_healthy = self.snapshots.installing.is_none() && !self.is_disk_stalled(now);
-        is_voter && !self.removal.is_notified() && is_healthy
+        is_voter && !self.removal.is_notified() && is_healthy && self.contradicted_at.is_none()
     }
 
     /// Starts with a pre-vote if those are enabled, even on a candidate that has already raised its term. A partitioned
@@ -276,6 +264,7 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn campaign_for_votes(&mut self, now: Instant, kind: VoteKind) {
         self.end_role();
+        self.timers.stop(Timer::Start);
         self.term += 1;
         self.voted_for = Some(self.id);
         self.writes.stage_hard_state();
@@ -336,6 +325,7 @@ impl<C: TypeConfig> Engine<C> {
         last: LogId,
     ) {
         self.notify_if_removed(from, campaign);
+        self.yield_to_candidate(now, from, last);
         let rejection = Body::VoteResponse { kind, campaign, granted: false };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         // One without a membership may have the snapshot of an import, and already be a voter.

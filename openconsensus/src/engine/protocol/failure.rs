@@ -52,6 +52,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Fails the pending requests that need the storage.
     fn fail_storage_requests(&mut self) {
         self.abort_join();
+        self.fail_lone_bootstraps();
         for held in std::mem::take(&mut self.held_replies) {
             self.reply(held.request, held.failure);
         }
@@ -98,6 +99,7 @@ impl<C: TypeConfig> Engine<C> {
             | Input::Receive { .. }
             | Input::Campaign
             | Input::ForceCampaign
+            | Input::EndStartWait { .. }
             | Input::ClockJumped
             | Input::PauseElections { .. }
             | Input::PauseHeartbeats { .. }

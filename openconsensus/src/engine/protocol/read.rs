@@ -116,7 +116,7 @@ fn respond<C: TypeConfig>(cx: &mut Context<'_, C>, requester: Requester<C>, inde
 
 impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_read(&mut self, now: Instant, request: RequestId, by_lease: bool) {
-        let deadline = now + millis(self.config.tuning.read_timeout_ms);
+        let deadline = self.sole_election_at().unwrap_or(now) + millis(self.config.tuning.read_timeout_ms);
         self.timers.set_earlier(Timer::Read, deadline);
         match self.leading() {
             Some((leader, mut cx)) => {

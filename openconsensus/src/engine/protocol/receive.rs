@@ -14,7 +14,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Validates a message, applies the rules for terms, and dispatches it to its handler.
     #[inline(always)]
     pub(super) fn on_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
-        if from == self.id {
+        if from == self.id || self.contradicted_at.is_some() {
             return;
         }
         if !message.is_possible(self.term) {
@@ -27,10 +27,13 @@ impl<C: TypeConfig> Engine<C> {
             ref body if !self.accepts(now, message.recipient, body.is_from_leader_or_candidate()) => {
                 return self.reject_misaddressed(now, from, &message);
             }
-            _ if self.contradicts_role(from, &message) => {
-                return self.reject_impossible(now, from, message.recipient, &message);
-            }
             _ => {}
+        }
+        if let Some(missed) = self.missed_entry(&message) {
+            return self.on_missed_entry(now, from, missed);
+        }
+        if self.contradicts_role(from, &message) {
+            return self.reject_impossible(now, from, message.recipient, &message);
         }
         let signal = Signal::of(&message.body);
         match signal {

@@ -32,6 +32,7 @@ async fn start_host(dir: &Path, id: u64) -> Result<Host<Kv>, StartError> {
 async fn node_rejects_the_stores_of_another_member() {
     let dir = tempfile::tempdir().unwrap();
     let raft = start(dir.path(), 1).await.unwrap();
+    raft.skip_start_wait();
     raft.initialize(BTreeMap::from([(1, "first".into())])).await.unwrap();
     raft.shutdown().await;
     let text = start(dir.path(), 2).await.unwrap_err().to_string();

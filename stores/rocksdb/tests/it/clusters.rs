@@ -71,6 +71,7 @@ async fn an_imported_database_is_linked_and_reaches_new_nodes() {
 async fn a_backup_restores_a_cluster() {
     let cluster = Cluster::new();
     let (raft, _) = cluster.start(1).await.unwrap();
+    raft.skip_start_wait();
     raft.initialize([(1, "1".into())].into()).await.unwrap();
     raft.session().write(&put("a", "1")).await.unwrap();
     let snapshot = raft.open_snapshot(raft.read().await.unwrap()).await.unwrap();
@@ -80,7 +81,7 @@ async fn a_backup_restores_a_cluster() {
 
     let backup = Backup::open_with_codec(file, MessagePackCodec).unwrap();
     let (log, state) = cluster.open(2);
-    restore_cluster(2, "2".into(), TokioRuntime, log, state, backup.snapshot().unwrap()).await.unwrap();
+    restore_cluster(2, [(2, "2".into())].into(), TokioRuntime, log, state, backup.snapshot().unwrap()).await.unwrap();
     let (raft, _) = cluster.start(2).await.unwrap();
     assert_eq!(raft.session().write(&put("a", "2")).await.unwrap(), "++");
 }
@@ -91,6 +92,7 @@ async fn another_voter_builds_for_a_leader_with_a_corrupt_table() {
         let cluster = Cluster::new();
         let (first, _) = cluster.start(1).await.unwrap();
         let (second, healthy) = cluster.start(2).await.unwrap();
+        first.skip_start_wait();
         first.initialize([(1, "1".into())].into()).await.unwrap();
         first.session().write(&put("a", "1")).await.unwrap();
         first.add_learner(2, "2".into(), Some(PATIENCE)).await.unwrap();

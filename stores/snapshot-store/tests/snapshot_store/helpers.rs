@@ -57,6 +57,7 @@ impl<S: State> Node<S> {
         let reader = state.reader();
         let raft =
             Raft::start(id, Config::default(), TokioRuntime, network.node(id), log, state).await.unwrap();
+        raft.skip_start_wait();
         network.connect(raft.clone());
         Self { raft, reader }
     }

@@ -105,6 +105,7 @@ where
         self.endpoints.insert(id, endpoint);
         let starting = Raft::start(id, self.config(), self.running.runtime.clone(), network, log, machine);
         let raft = self.running.succeed(&format!("starting node {id}"), starting.boxed_local()).await?;
+        raft.skip_start_wait();
         // A network that has dropped its receiver fails the next wait.
         let _ = started.send(raft.downgrade());
         self.running.nodes.insert(id, raft);
@@ -148,7 +149,7 @@ where
         let (log, machine) = self.open(id).await?;
         self.lent.clear();
         let (address, runtime) = (self.addresses[&id].clone(), self.running.runtime.clone());
-        let restoring = restore_cluster(id, address, runtime, log, machine, backup);
+        let restoring = restore_cluster(id, [(id, address)].into(), runtime, log, machine, backup);
         self.running.succeed("restoring a backup", restoring.boxed_local()).await.map(drop)
     }
 

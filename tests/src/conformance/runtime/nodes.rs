@@ -51,6 +51,7 @@ impl<'a, R: AsyncRuntime, F: Fn() -> R> Nodes<'a, F> {
         let runtime = AnyRuntime::new((self.factory)());
         let started = Raft::start(node.id, config, runtime, network, node.log.clone(), machine).await;
         let raft = started.or_else(|error| fail(format!("node {}: {error}", node.id), "it starts"))?;
+        raft.skip_start_wait();
         self.network.connect(raft.clone());
         node.running = Some((raft.clone(), reader));
         Ok(raft)

@@ -95,6 +95,7 @@ fn check_node(caller: Caller) {
     let (servers, runtime) = caller.servers();
     let nodes = runtime.block_on(join_all((1..=4).map(|id| servers.start(id))));
     let [first, second, third, fourth] = &nodes[..] else { unreachable!() };
+    first.skip_start_wait();
     caller.run(first.initialize(addresses([1]))).unwrap();
     caller.run(compact(first));
     caller.run(caller.run(first.open_snapshot(1)).unwrap().data.try_collect::<Vec<_>>()).unwrap();
@@ -133,6 +134,7 @@ fn check_host(caller: Caller) {
     });
     let (mut changes, raft) = (first.changes(), caller.run(first.open(7, 1)).unwrap());
     assert_eq!(caller.run(changes.next()), [7].into());
+    first.skip_start_wait();
     caller.run(raft.initialize(addresses([1]))).unwrap();
     caller.run(compact(&raft));
     // The other hosts open their nodes while they handle a request.

@@ -124,6 +124,7 @@ impl<C: TypeConfig> Engine<C> {
         if message.body.is_from_leader_or_candidate() {
             self.announce_identity(from);
         }
+        self.resume_lone_bootstraps(now);
     }
 
     /// Whether a misaddressed message shows that this node has lost data. One for the former store of a
@@ -194,7 +195,10 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// A node that has just addressed this node id in another store, and its cluster.
-    pub(super) fn calling_cluster(&self, now: Instant) -> Option<(C::NodeId, ClusterId)> {
+    pub(in crate::engine::protocol) fn calling_cluster(
+        &self,
+        now: Instant,
+    ) -> Option<(C::NodeId, ClusterId)> {
         let &(Stranger { id, recipient, .. }, at) = self.rejected_sender.as_deref()?;
         let is_recent = now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max());
         (is_recent && !recipient.cluster.is_none()).then_some((id, recipient.cluster))

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::engine::protocol::alone::LoneBootstrap;
 use crate::engine::protocol::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Reply, RequestId, millis};
@@ -115,6 +116,9 @@ impl<C: TypeConfig> Engine<C> {
         };
         if let Some(error) = rejection {
             return self.reply(request, Reply::InitializeFailed(error));
+        }
+        if nodes.len() == 1 && self.timers.is_set(Timer::Start) && self.calling_cluster(now).is_none() {
+            return self.lone_bootstraps.push(LoneBootstrap { request, cluster, nodes });
         }
         let mut others = nodes.clone();
         others.remove(&self.id);
@@ -430,6 +434,7 @@ impl<C: TypeConfig> Engine<C> {
         let failure = Reply::InitializeFailed(InitializeError::Fatal(Fatal::Stopped));
         self.reply_after(until, request, Reply::Initialized, failure);
         // This node is the only voter, so it can campaign at once.
+        self.end_start_wait(now);
         self.timers.set(Timer::Election, now);
     }
 

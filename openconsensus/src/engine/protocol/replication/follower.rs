@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::engine::timer::Timer;
 use crate::engine::{Engine, LeaderContact, Role};
 use crate::entries::Entries;
 use crate::error::HISTORY_CONFLICT;
@@ -37,6 +38,9 @@ impl<C: TypeConfig> Engine<C> {
         self.role = Role::Follower(Some(LeaderContact { leader, at: now }));
         self.removal.revoke();
         self.pause_yields_at = None;
+        if self.timers.is_set(Timer::Start) && !self.is_sole_voter() {
+            self.end_start_wait(now);
+        }
         if !self.awaited_transfers.is_empty() {
             self.resolve_transfers(leader);
         }

@@ -43,7 +43,11 @@ impl<C: TypeConfig> Engine<C> {
         let is_misplaced = !is_possible
             || !self.accepts(now, snapshot.recipient, true)
             || self.log.contradicts_committed(last);
-        if is_misplaced || snapshot.term < self.term || snapshot.leader == self.id {
+        if is_misplaced
+            || snapshot.term < self.term
+            || snapshot.leader == self.id
+            || self.contradicted_at.is_some()
+        {
             self.counters.snapshots_refused += u64::from(is_misplaced);
             return self.reply(request, self.install_rejection());
         }

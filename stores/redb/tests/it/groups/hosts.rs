@@ -25,6 +25,7 @@ async fn start(
     let started =
         Host::start_with(id, config, TokioRuntime, network.node(id), groups.clone(), groups.host_options());
     let host = started.await.unwrap();
+    host.skip_start_wait();
     network.connect_receiver(id, Arc::new(host.clone()));
     (host, groups)
 }
@@ -85,7 +86,7 @@ async fn backup_restores_as_another_group() {
     host.open(8, 1).await.unwrap_err();
     let (log, machine) = groups.open(8, 1).await.unwrap();
     let backup = Backup::<Kv>::open_with_codec(&file, PostcardCodec).unwrap().snapshot().unwrap();
-    restore_cluster(1, "first".into(), TokioRuntime, log, machine, backup).await.unwrap();
+    restore_cluster(1, [(1, "first".into())].into(), TokioRuntime, log, machine, backup).await.unwrap();
     host.open(8, 1).await.unwrap().session().write(&put("new", "value")).await.unwrap();
     assert_eq!(name(&groups, 8).unwrap(), "group 7");
     assert_eq!([7, 8].map(|group| reader(&groups, group).len().unwrap()), [1, 2]);

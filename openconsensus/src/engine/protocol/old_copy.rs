@@ -1,0 +1,66 @@
+//! Stops a sole voter that runs on an old copy of its stores.
+//!
+//! A sole voter is in every quorum of its membership, and of any that can follow it without its acknowledgement. So it has stored every
+//! entry that its cluster has committed. If a leader of that cluster names a committed entry that it lacks, it has lost data. An
+//! uncommitted entry proves nothing: it may be that of a leader which has just removed itself.
+
+use std::time::Instant;
+
+use crate::engine::Engine;
+use crate::error::history_conflict;
+use crate::message::{Body, Message, Rest};
+use crate::types::{LogId, TypeConfig};
+
+impl<C: TypeConfig> Engine<C> {
+    /// The entry by which `message`, in whatever term, proves that this sole voter has lost data.
+    #[inline]
+    pub(super) fn missed_entry(&self, message: &Message<C>) -> Option<LogId> {
+        if self.log.membership().voters().len() != 1 {
+            return None;
+        }
+        let committed = match &message.body {
+            Body::Heartbeat { commit, .. } | Body::Commit { commit } => *commit,
+            Body::Rest(Rest::Offered { last, .. }) => *last,
+            // A follower stops for this too, but would not remember it.
+            Body::Append { prev, .. }
+                if self.term <= message.term && self.log.contradicts_committed(*prev) =>
+            {
+                *prev
+            }
+            Body::Append { prev, entries, commit } => {
+                let named = std::iter::once(*prev).chain(entries.iter().map(|entry| entry.log_id));
+                named.take_while(|id| id.index <= *commit).last()?
+            }
+            _ => return None,
+        };
+        // The copy and the real leader may have the same term, and so give different entries the same log id.
+        let is_rivals = self
+            .as_leader()
+            .is_some_and(|own| self.term <= committed.term || own.term_start() <= committed.index);
+        let is_missed = is_rivals || self.log.lacks(committed) || self.log.contradicts_committed(committed);
+        (is_missed && self.is_sole_voter()).then_some(committed)
+    }
+
+    /// A copy that has not served is like any store that has lost writes, and may be replaced. One that has may hold the only copy of
+    /// acknowledged writes, so it stops, and leaves the choice to the operator.
+    #[cold]
+    pub(super) fn on_missed_entry(&mut self, now: Instant, leader: C::NodeId, missed: LogId) {
+        self.mark_dirty();
+        self.step_down(now);
+        if self.counters.elections_won == 0 && !self.log.contradicts_committed(missed) {
+            return self.disown_store(leader, missed);
+        }
+        self.contradicted_at = Some(missed);
+        self.writes.stage_hard_state();
+    }
+
+    /// Panics once a conflict is durable, as a follower does for one. Until then, the node neither campaigns nor handles messages.
+    #[inline]
+    pub(super) fn stop_if_contradicted(&self) {
+        if let Some(missed) = self.contradicted_at
+            && self.writes.is_done(self.writes.of_hard_state())
+        {
+            panic!("{}", history_conflict(missed));
+        }
+    }
+}
