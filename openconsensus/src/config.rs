@@ -39,8 +39,8 @@ pub struct Config {
     /// **If clocks drift by more, lease reads may be stale.** Typical clocks drift by less than 200 ppm and are slewed
     /// by at most 500 ppm.
     ///
-    /// Lease promises are not stored, so a restarted node does not vote for `election_timeout_ms`. Before restarting a
-    /// node without leases or with a shorter timeout, keep it down for its previous `election_timeout_ms`.
+    /// A restarted node does not vote for `election_timeout_ms`, or for its previous value if that is longer. It also waits if the
+    /// restart has disabled leases.
     pub lease_clock_drift_ppm_max: Option<u64>,
     /// The maximum size of a command. At most `uncommitted_bytes_max`; default 4 MiB.
     pub command_bytes_max: u64,

@@ -134,7 +134,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
 
     tracing::info!(dir = %args.data_dir.display(), "verifying the data directory");
     let replicas = data_dir::open(&args.data_dir, args.id, args.cache_mib)?;
-    lease_promise::keep(&args.data_dir, &raft_config(&args)).await?;
+    lease_promise::keep(&args.data_dir).await?;
     let store = replicas.store().clone();
     let (host, network) = start_host(&args, tls.clone(), &replicas).await?;
 

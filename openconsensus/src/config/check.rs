@@ -147,16 +147,10 @@ impl ValidConfig {
     /// As for [`Config::validate`]. Also if [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max)
     /// changes, or if `election_timeout_ms` changes with leases enabled.
     pub fn change(&self, next: Config) -> Result<Self, ConfigError> {
-        // A voter promises to elect no other leader for `election_timeout_ms`, and the leader's lease relies on that
-        // promise. Neither promises nor run-time settings are stored: a restarted voter instead withholds its vote for
-        // the `election_timeout_ms` that it starts with.
-        //
-        // - If the timeout could grow at run time, a restarted voter would wait less than it had promised.
-        // - If it could shrink, the next heartbeat would replace a promise with a shorter one while the leader still
-        //   relies on the first.
-        //
-        // With the timeout fixed at its start value, every promise holds. The same argument applies to whether leases
-        // are enabled, and to the drift by which the leader shortens them.
+        // A voter promises to elect no other leader for `election_timeout_ms`, and the leader's lease relies on that promise. If the
+        // timeout could shrink at run time, the next heartbeat would replace a promise with a shorter one while the leader still relies on
+        // the first. The leader also watches its clock for pauses only over the timeout that it has started with, and has shortened the
+        // current promises by the drift that it allowed then.
         let next = next.validate()?;
         let (new_drift, old_drift) = (next.lease_clock_drift_ppm_max, self.lease_clock_drift_ppm_max);
         let fixed = |name, value, allowed| ConfigError { name, value, reason: FIXED, allowed };

@@ -43,7 +43,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let (metrics, dashboard) = bind_pages(plan).await?;
 
     let ((stores, reader), reserve, id, is_new) = stores::open(builder.store.clone(), plan).await?;
-    lease_promise::keep(&plan.data_dir, &plan.config).await?;
+    lease_promise::keep(&plan.data_dir).await?;
     let abandoned = retired::abandoned(&plan.data_dir)?;
     let transport = limits.transport(plan);
     let network = ports::network::<_, <P::Store as Store>::Codec>(plan, id, transport.clone())?;

@@ -1,14 +1,8 @@
-//! Keeps the lease promises of the previous process across a restart with other settings.
-//!
-//! With leases, a node promises its leader to elect no other for one election timeout. A restarted node withholds its vote only for the
-//! timeout that it starts with, and not at all without leases. So the file `lease-promise` records the length of the promises.
+//! Keeps the lease promises of a release before 0.2.0, which recorded their length in the file `lease-promise` instead of the hard state.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
-
-use openconsensus::Config;
-use openconsensus_store_common::files;
 
 use super::number_file::{Content, NumberFile, unusable};
 use super::outcome::{Failure, Result};
@@ -25,19 +19,18 @@ const FORMAT: NumberFile = NumberFile {
     key: "ms ",
 };
 
-/// Waits until the promises of the previous process have expired, unless a node with `config` would keep them. Then records the length of
-/// its own.
+/// Waits until the promises in the file have expired, if there is one, and deletes it.
 ///
 /// Call it before Raft starts, and after the stores in `dir` are open: their lock shows that the previous process has ended.
 ///
 /// # Errors
 ///
-/// The file is corrupt, or cannot be read or written.
-pub async fn keep(dir: &Path, config: &Config) -> Result<()> {
+/// The file is corrupt, or cannot be read or deleted.
+pub async fn keep(dir: &Path) -> Result<()> {
     let path = dir.join(FILE);
-    let previous_ms = match FORMAT.read(dir)? {
-        Content::Number(ms) => Some(ms),
-        Content::Missing => None,
+    let ms = match FORMAT.read(dir)? {
+        Content::Number(ms) => ms,
+        Content::Missing => return Ok(()),
         Content::Corrupt => {
             return Err(Failure::refused(format!(
                 "{} is corrupt: keep the node stopped for its previous election timeout, and then delete that file",
@@ -45,19 +38,8 @@ pub async fn keep(dir: &Path, config: &Config) -> Result<()> {
             )));
         }
     };
-    let own_ms = config.lease_clock_drift_ppm_max.map(|_| config.election_timeout_ms);
-    if let Some(ms) = previous_ms.filter(|ms| own_ms < Some(*ms)) {
-        tracing::info!(
-            "the election timeout was lowered or leases were disabled: waiting {ms} ms for earlier lease promises to expire"
-        );
-        tokio::time::sleep(Duration::from_millis(ms)).await;
-    }
-    match own_ms {
-        None if previous_ms.is_none() => Ok(()),
-        // Needs no fsync: if the file returns, the next start waits again.
-        None => fs::remove_file(&path).map_err(unusable(&path)),
-        // A killed process may have left its rename unsynced.
-        Some(_) if own_ms == previous_ms => files::sync_dir(dir).map_err(unusable(dir)),
-        Some(ms) => FORMAT.write(dir, ms),
-    }
+    tracing::info!("waiting {ms} ms for the lease promises of the previous release to expire");
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+    // Needs no fsync: if the file returns, the next start waits again.
+    fs::remove_file(&path).map_err(unusable(&path))
 }

@@ -46,7 +46,9 @@ impl Durable<'_> {
             Body::AppendResponse { result: AppendResult::Matched { matched } } => {
                 (has_term && self.has_entry(term, *matched), "the entry or its term")
             }
-            Body::HeartbeatResponse { promise_ms: 1.., .. } => (has_term, "the term of the lease"),
+            Body::HeartbeatResponse { promise_ms: promise_ms @ 1.., .. } => {
+                (has_term && *promise_ms <= self.disk.hard_state.promise_ms, "the term of the lease, or the length of its promise")
+            }
             Body::Rest(Rest::Begun { last, .. }) => (self.has_entry(term, last.index), "the entry"),
             // Question 0 reports a rejected message. Any other may put the store id into a membership.
             Body::IdentityResponse { question: 1.., who } => {

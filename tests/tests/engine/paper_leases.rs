@@ -78,8 +78,7 @@ fn promise_blocks_votes_until_it_expires() {
     assert!(would_vote(&mut cluster, 2, 3, VoteKind::Normal));
 }
 
-/// A restarted node derives its promise from its startup configuration, so the settings that determine it cannot change
-/// at runtime.
+/// The settings that determine a promise cannot change at runtime.
 #[test]
 fn promise_survives_reconfiguration() {
     let mut cluster = led_by_node_1(3);
@@ -140,7 +139,7 @@ fn promise_outlives_its_term() {
 
 /// etcd-io/raft, test data forget_leader_read_only_lease_based; bakwc/PySyncObj#98.
 ///
-/// Promises are not persisted, so a restarted voter must assume that it has made one.
+/// The time of a promise is not persisted, so a restarted voter must assume that it has made one.
 #[test]
 fn restarted_voter_rejects_all_candidates() {
     let mut cluster = led_by_node_1(3);
@@ -159,6 +158,56 @@ fn restarted_voter_rejects_all_candidates() {
     assert!(!serves(&mut cluster, 1));
     cluster.now = restarted_at + std::time::Duration::from_millis(PROMISE_MS);
     assert!(would_vote(&mut cluster, 3, 2, VoteKind::Normal));
+}
+
+fn restart_with(cluster: &mut Cluster, id: u64, config: &Config) {
+    cluster.crash(id);
+    cluster.restart_with(id, &config.clone().validate().unwrap());
+}
+
+/// The configurations under which a node would promise less than under [`config`], with the length of their promises.
+fn lesser_configs() -> [(Config, u64); 2] {
+    [(Config { election_timeout_ms: 60, ..config() }, 60), (Config::default(), 0)]
+}
+
+#[test]
+fn promise_survives_restarts_with_a_shorter_timeout_or_without_leases() {
+    for (lesser, _) in lesser_configs() {
+        let mut cluster = led_by_node_1(3);
+        cluster.isolate(&[1]);
+        restart_with(&mut cluster, 3, &lesser);
+        // A save of the hard state must not shorten it either.
+        let term = cluster.term(3) + 1;
+        cluster.receive(3, 2, response(0, 0, term));
+        assert_eq!(cluster.node(3).disk.hard_state.term, term);
+        restart_with(&mut cluster, 3, &lesser);
+        cluster.skip(PROMISE_MS - 1);
+        assert!(!would_vote(&mut cluster, 3, 2, VoteKind::Normal));
+        cluster.skip(1);
+        assert!(would_vote(&mut cluster, 3, 2, VoteKind::Normal));
+    }
+}
+
+#[test]
+fn stored_promise_follows_the_configuration() {
+    for (lesser, promise_ms) in lesser_configs() {
+        let mut cluster = led_by_node_1(3);
+        restart_with(&mut cluster, 3, &lesser);
+        cluster.run(2 * PROMISE_MS);
+        assert_eq!(cluster.node(3).disk.hard_state.promise_ms, promise_ms);
+        // The oracle checks that no response reports the longer promise before it is durable.
+        restart_with(&mut cluster, 3, &config());
+        cluster.run(PROMISE_MS);
+        assert_eq!(cluster.node(3).disk.hard_state.promise_ms, PROMISE_MS);
+    }
+}
+
+#[test]
+fn heartbeats_write_nothing() {
+    let mut cluster = led_by_node_1(3);
+    cluster.node_mut(2).is_disk_slow = true;
+    cluster.run(10 * PROMISE_MS);
+    assert!(cluster.node(2).writes.is_empty());
 }
 
 #[test]

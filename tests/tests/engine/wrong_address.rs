@@ -277,8 +277,7 @@ fn handshake_is_repeated_at_once_by_the_same_cluster() {
 /// The log of the spare has only the first memberships of X. If those are of an earlier term, they might precede a recovery.
 #[test]
 fn node_that_two_clusters_have_added_follows_one_and_is_reported_to_the_other() {
-    let cases = [(true, false, 2 * CLAIM_MS), (true, true, CLAIM_MS / 2), (false, true, 2 * CLAIM_MS)];
-    for (has_new_term, restarts, silence_ms) in cases {
+    for (has_new_term, restarts) in [(true, false), (true, true), (false, true)] {
         let mut all = added_twice();
         if has_new_term {
             for (side, id) in [(X, 2), (X, 1), (Y, 2), (Y, 1)] {
@@ -293,11 +292,9 @@ fn node_that_two_clusters_have_added_follows_one_and_is_reported_to_the_other() 
         if restarts {
             all.restart_spare();
         }
-        all.run(silence_ms);
+        all.run(2 * CLAIM_MS);
         assert_eq!(all.spare().metrics(SPARE).standing, Standing::Outsider);
-        if 2 * CLAIM_MS <= silence_ms {
-            assert_eq!(all.clusters[Y].metrics(1).peers[&SPARE].other_cluster, Some(IDS[X]));
-        }
+        assert_eq!(all.clusters[Y].metrics(1).peers[&SPARE].other_cluster, Some(IDS[X]));
         all.assert_joined(X);
     }
 }
@@ -337,12 +334,13 @@ fn disturb(all: &mut Neighbours, rng: &mut Rng, round: u64) {
         9 => all.spare().node_mut(SPARE).is_installing_slow = true,
         10 => all.spare().speed_up(SPARE),
         11 if all.spare().node(SPARE).installing.is_some() => all.spare().fail_installing(SPARE),
-        12..14 => {
+        12 => all.restart_spare(),
+        13 => {
+            // The spare's own cluster stays away for longer than any claim without data.
             all.restart_spare();
-            // A log that may end before a recovery protects the node only if its leader returns in time.
-            if all.has_data() {
-                all.is_cut[all.home] = false;
-                all.run(2 * ELECTION_TIMEOUT_MS);
+            if all.has_data() && rng.u64(0..4) == 0 {
+                all.is_cut = [X, Y].map(|side| side == all.home);
+                all.run(CLAIM_MS + ELECTION_TIMEOUT_MS);
             }
         }
         _ => {

@@ -180,6 +180,7 @@ impl System {
         if self.fault == Fault::RestartForgetsPromise {
             let without = Config { lease_clock_drift_ppm_max: None, ..Config::clone(&config) };
             config = without.validate().expect("leases are optional");
+            Arc::make_mut(&mut node.disk).hard_state.promise_ms = 0;
         }
         let disk = Arc::make_mut(&mut node.disk);
         let recovered =

@@ -140,17 +140,14 @@ async fn a_killed_host_restarts_without_reporting_an_error() {
 }
 
 #[test]
-fn a_host_with_a_lower_election_timeout_waits_until_its_lease_promises_have_expired() {
+fn a_host_waits_for_the_lease_promises_of_the_previous_release() {
     let dir = tempdir().unwrap();
-    let start = |timeout_ms| {
-        let args = ["serve", "7", "--listen", "127.0.0.1:0", "--election-timeout-ms", timeout_ms];
-        let host = Host::spawn(Command::new(SHARDS).args(args).arg("--data-dir").arg(dir.path()));
-        assert!(host.ready.is_some(), "{}", host.stderr());
-        host.stderr()
-    };
-    start("200");
-    let stderr = start("100");
-    assert!(stderr.contains("waiting 200 ms"), "{stderr}");
+    drop(Host::start(dir.path()));
+    let file = dir.path().join("lease-promise");
+    fs::write(&file, "openconsensus lease promise, version 1\nms 200\ncrc32 bfd35ad7\n").unwrap();
+    let host = Host::start(dir.path());
+    assert!(host.ready.is_some() && host.stderr().contains("waiting 200 ms"), "{}", host.stderr());
+    assert!(!file.exists());
 }
 
 #[tokio::test]

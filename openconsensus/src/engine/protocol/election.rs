@@ -202,7 +202,7 @@ impl<C: TypeConfig> Engine<C> {
         if !is_from_leader {
             return;
         }
-        // As the leader, this node would move log time to its clock. But a witness may have no other successor, and serves no client.
+        // As the leader, this node would hold writes again. But a witness may have no other successor, and serves no client.
         let avoids_leadership = self.clock.is_ahead() && !self.log.membership().is_witness(from);
         let is_unfit = self.has_diverged() && !self.log.membership().is_witness(from);
         if self.is_electable(now) && !avoids_leadership && !is_unfit {
@@ -269,6 +269,7 @@ impl<C: TypeConfig> Engine<C> {
         self.voted_for = Some(self.id);
         self.writes.stage_hard_state();
         self.counters.elections_started += 1;
+        self.store_promise(now);
         // The candidate's own vote counts only once it is durable, like any other: see `count_own_vote`.
         self.role = Role::Candidate(Box::new(Campaign::new(self.next_id(), kind, now)));
         self.restart_election_timer(now);
@@ -278,6 +279,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Starts the first term of a split-off group. Every member starts with a vote for the designated first leader,
     /// which it has yet to persist.
     pub(super) fn start_first_term(&mut self, now: Instant) {
+        self.store_promise(now);
         self.writes.stage_hard_state();
         if self.voted_for == Some(self.id) {
             self.counters.elections_started += 1;
@@ -499,6 +501,7 @@ impl<C: TypeConfig> Engine<C> {
         let had_timer = matches!(self.role, Role::Follower(_));
         self.end_role();
         if self.term < term {
+            self.store_promise(now);
             // The vote is cleared only when the term changes. A node must never forget its vote within a term.
             self.term = term;
             self.voted_for = None;

@@ -73,7 +73,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let membership = self.log.membership();
         let knows_cluster = membership.names(self.id, self.store);
-        let claimant = self.certain_claimant().unwrap_or_default();
+        let claimant = self.claimant().unwrap_or_default();
         for (peer, message) in &mut self.effects.messages {
             if knows_cluster || message.body.is_from_leader_or_candidate() {
                 message.recipient = address(membership, *peer);
@@ -92,11 +92,8 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         message: &Message<C>,
     ) {
-        if self.corrects_claim(now, message) {
-            return;
-        }
         // A new member can get a message before the entry that names it, while its log has no cluster or that of an ancestor.
-        let is_contested = message.body.is_from_leader_or_candidate() && self.certain_claimant().is_some();
+        let is_contested = message.body.is_from_leader_or_candidate() && self.claimant().is_some();
         if message.recipient.store == self.store
             && !is_contested
             && self.log.membership().store(self.id) != Some(self.store)

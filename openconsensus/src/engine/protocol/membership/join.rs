@@ -243,7 +243,7 @@ impl<C: TypeConfig> Engine<C> {
             self.removal.revoke();
         }
         if who.is_free() && !inviter.is_none() {
-            self.try_claim(now, inviter);
+            self.renew_claim(now, inviter);
         }
         let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
             && recipient.store != self.store;
@@ -420,7 +420,7 @@ impl<C: TypeConfig> Engine<C> {
             return self.reply(request, Reply::InitializeFailed(InitializeError::Join(error)));
         }
         self.is_loss_revealed = false;
-        self.claim = None;
+        self.clear_claim();
         // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry has this
         // log id.
         if self.term == 0 {

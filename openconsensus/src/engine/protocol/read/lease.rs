@@ -8,15 +8,17 @@
 //! * **Promise.** A node that responds to a heartbeat promises not to help elect any other node for
 //!   `election_timeout_ms`, measured on its own clock from the *arrival* of the heartbeat. Until then it rejects the
 //!   vote and pre-vote requests of other nodes, and does not campaign. The promise survives changes of role and term.
-//! * **Restart.** Promises are not stored. A node that starts with a nonzero term therefore assumes that it has just
-//!   made one to an unknown leader, and helps elect no node at all for one timeout. Heartbeats do not narrow this
+//! * **Restart.** The hard state has the length of the node's promises, and not their time or holder, so a heartbeat costs no write.
+//!   A node that starts with a nonzero term assumes that it has just made one to an unknown leader. It helps elect no node at all
+//!   for the stored length, also with leases disabled. With leases enabled it waits at least one timeout. Heartbeats do not narrow this
 //!   start-up promise. It binds every node that has run before, and all nodes of a split-off group, whose first leader
 //!   takes office without an election. A node in term 0 has an empty log, and never votes.
 //! * **Sole voter.** The only voter may have made a promise too: to a leader that has removed or demoted itself, and serves
 //!   lease reads until it learns that this is committed. So it skips the start-up promise only if its stored state rules
 //!   that out ([`owes_no_promise`]).
-//! * **Durability.** A response reports the promise only once the node's term is durable. Otherwise the node could
-//!   restart in an older term, accept a delayed heartbeat of a deposed leader, and make a conflicting promise to it.
+//! * **Durability.** A response reports the promise only once its length and the node's term are durable. Otherwise the node could
+//!   restart with a shorter timeout. Or it could restart in an older term,
+//!   accept a delayed heartbeat of a deposed leader, and make a conflicting promise to it.
 //! * **Lease.** The leader records when it *sent* each heartbeat round, which is before any heartbeat of that round
 //!   arrived. It counts a promise from the send time of the round that the response names, and shortens it by the
 //!   allowed clock drift and by the longest undetected pause of its own clock ([`guaranteed_duration`]). An append
@@ -83,16 +85,21 @@ impl<C: TypeConfig> Promise<C> {
         log: &Log<C>,
         now: Instant,
     ) -> Option<Self> {
-        config.lease_clock_drift_ppm_max?;
+        let promise_ms = configured_promise_ms(config).max(recovered.hard_state.promise_ms);
         let has_run = 0 < recovered.hard_state.term;
-        let until = now + millis(config.election_timeout_ms);
-        let may_owe = has_run && !owes_no_promise(recovered, log);
+        let until = now + millis(promise_ms);
+        let may_owe = 0 < promise_ms && has_run && !owes_no_promise(recovered, log);
         may_owe.then_some(Self { to: None, until, start_up_until: Some(until) })
     }
 
     pub(in crate::engine::protocol) fn until(&self) -> Instant {
         self.until
     }
+}
+
+/// The length of the promises that a node makes with `config`, or 0 if it makes none.
+fn configured_promise_ms(config: &ValidConfig) -> u64 {
+    config.lease_clock_drift_ppm_max.map_or(0, |_| config.election_timeout_ms)
 }
 
 /// Whether the node is the only voter, and no leader can hold a lease on a promise of its previous process.
@@ -112,24 +119,41 @@ fn owes_no_promise<C: TypeConfig>(recovered: &Recovered<C>, log: &Log<C>) -> boo
 
 impl<C: TypeConfig> Engine<C> {
     /// Makes a promise to `leader`, whose heartbeat has just arrived. Returns the duration in milliseconds that the
-    /// response may report: 0 while the term is not durable.
+    /// response may report: 0 while the hard state is not durable.
     pub(in crate::engine::protocol) fn promise(&mut self, now: Instant, leader: C::NodeId) -> u64 {
-        if self.config.lease_clock_drift_ppm_max.is_none() {
+        self.store_promise(now);
+        let promise_ms = configured_promise_ms(&self.config);
+        if promise_ms == 0 {
             return 0;
         }
-        let promise_ms = self.config.election_timeout_ms;
         let start_up_until = self.promise.as_ref().and_then(|promise| promise.start_up_until);
         self.promise =
             Some(Box::new(Promise { to: Some(leader), until: now + millis(promise_ms), start_up_until }));
         if self.writes.is_done(self.writes.of_hard_state()) { promise_ms } else { 0 }
     }
 
+    /// Brings the stored length of the promises to the configured one: at once if that is longer, and otherwise once the start-up
+    /// promise has expired. It is called at each change of term too, so that a new node needs no write of its own for it.
+    pub(in crate::engine::protocol) fn store_promise(&mut self, now: Instant) {
+        let configured_ms = configured_promise_ms(&self.config);
+        if self.promise_ms < configured_ms || configured_ms < self.promise_ms && !self.is_starting(now) {
+            self.promise_ms = configured_ms;
+            self.writes.stage_hard_state();
+        }
+    }
+
+    /// Whether the start-up promise still binds this node.
+    fn is_starting(&self, now: Instant) -> bool {
+        self.promise.as_ref().and_then(|it| it.start_up_until).is_some_and(|until| now < until)
+    }
+
     /// Whether a promise forbids this node to help elect `candidate`.
     pub(in crate::engine) fn is_bound_against(&self, candidate: C::NodeId, now: Instant) -> bool {
-        self.promise.as_ref().is_some_and(|promise| {
-            let is_starting = promise.start_up_until.is_some_and(|until| now < until);
-            is_starting || promise.to != Some(candidate) && now < promise.until
-        })
+        self.is_starting(now)
+            || self
+                .promise
+                .as_ref()
+                .is_some_and(|promise| promise.to != Some(candidate) && now < promise.until)
     }
 
     /// The remaining time of this node's lease, or `None` if it has no valid one.
