@@ -194,7 +194,7 @@ groups:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} is {{ $value | humanizeDuration }} ahead of log time
-          description: If it is elected, log time jumps by that much, and leases end early. Correct its clock, or if that is right, the leader's. Restart a single node with a right clock when no lease matters.
+          description: If it restarts and is elected, log time may jump by that much, and end leases early. Correct its clock, or if that is right, the leader's. Restart a single node with a right clock when no lease matters.
       - alert: %Name%ElectionsPaused
         expr: openconsensus_condition{condition="elections_paused"} == 1 and on (job, instance, node) %prefix%_build_info
         for: 15m

@@ -24,7 +24,7 @@ pub enum Input<C: TypeConfig> {
     Timeout,
     /// The wall-clock time, from which a new leader starts [log time](crate::guide::time). Step with it at start-up, before `Initialize`,
     /// when a [`LogWrite`](super::LogWrite) has a hard state, which precedes every election, and whenever the clock may have been set. On
-    /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::Body::WriteRequest).
+    /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::Body::WriteRequest); on a follower, before each heartbeat.
     ///
     /// It never changes a leader's log time. A leader transfers leadership if it is over half a second ahead of that, and declines
     /// transfers while it remains so. Without this input, timestamps continue from the last entry of the log.

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | 63, 62 | `0b10` |
 //! | 61 to 40 | from a witness or leader, the number of applied entries that it keeps plus 1, saturating; otherwise 0 |
-//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1; else 255 if its clock is ahead, 254 if its elections are paused, or 0 |
+//! | 39 to 32 | the fault, as its position in `FAULTS` plus 1, and plus 64 if its clock is ahead; else 255 if its clock is ahead, 254 if its elections are paused, or 0 |
 //! | 31 to 0 | the apply delay in milliseconds |
 //!
 //! A speed is three times in seconds, each as the 31 bits of an `f32` without its sign. The `index` is the
@@ -32,6 +32,8 @@ const FAULT_SHIFT: u32 = 32;
 /// Earlier releases take an unknown fault for none.
 const CLOCK_AHEAD: u8 = u8::MAX;
 const ELECTIONS_PAUSED: u8 = u8::MAX - 1;
+/// Added to a fault, if the clock is ahead too.
+const AND_CLOCK_AHEAD: u8 = 64;
 const SPEED: u64 = 0b11 << 62;
 const SPEED_REQUEST: u64 = u64::MAX - 1;
 /// The first ids of [`Signal::Retired`]. They must not be used again.
@@ -108,7 +110,7 @@ pub(crate) struct Report {
     pub(crate) health: NodeHealth,
     /// On a witness or leader, its log keeps at least the entries after this one.
     pub(crate) purged: Option<Index>,
-    /// It has no fault, but its election would move log time forward.
+    /// Its wall clock is ahead of its leader's log time.
     pub(crate) is_clock_ahead: bool,
     /// Its elections are paused. A fault or a clock that is ahead hides this from the recipient.
     pub(crate) has_paused_elections: bool,
@@ -223,14 +225,21 @@ impl Report {
             own => own,
         };
         let fault = FAULTS.iter().position(|fault| Some(*fault) == own).map_or(0, |at| at + 1);
-        let fault = if self.is_clock_ahead { CLOCK_AHEAD.into() } else { fault };
+        let fault = match (self.is_clock_ahead, fault) {
+            (false, _) => fault,
+            (true, 0) => CLOCK_AHEAD.into(),
+            (true, _) => fault + usize::from(AND_CLOCK_AHEAD),
+        };
         let fault = if fault == 0 && self.has_paused_elections { ELECTIONS_PAUSED.into() } else { fault };
         let delay_ms = self.health.apply_delay_ms.min(u32::MAX.into());
         TOP | retained << RETAINED_SHIFT | (fault as u64) << FAULT_SHIFT | delay_ms
     }
 
     fn decode(bits: u64, applied: Index) -> Self {
-        let fault = usize::from((bits >> FAULT_SHIFT) as u8).checked_sub(1).and_then(|at| FAULTS.get(at));
+        let code = (bits >> FAULT_SHIFT) as u8;
+        let has_both = (AND_CLOCK_AHEAD..2 * AND_CLOCK_AHEAD).contains(&code);
+        let position = if has_both { code - AND_CLOCK_AHEAD } else { code };
+        let fault = usize::from(position).checked_sub(1).and_then(|at| FAULTS.get(at));
         let retained = (bits >> RETAINED_SHIFT & RETAINED_MAX).checked_sub(1);
         Self {
             health: NodeHealth {
@@ -239,8 +248,8 @@ impl Report {
                 fault: fault.copied(),
             },
             purged: retained.and_then(|retained| applied.checked_sub(retained)),
-            is_clock_ahead: (bits >> FAULT_SHIFT) as u8 == CLOCK_AHEAD,
-            has_paused_elections: (bits >> FAULT_SHIFT) as u8 == ELECTIONS_PAUSED,
+            is_clock_ahead: code == CLOCK_AHEAD || has_both,
+            has_paused_elections: code == ELECTIONS_PAUSED,
         }
     }
 }
@@ -317,6 +326,13 @@ mod tests {
             (
                 Signal::Report(Report { is_clock_ahead: true, ..report(7, 0, None, None) }),
                 Body::ReadResponse { read: 0x8000_00FF_0000_0000, index: 7 },
+            ),
+            (
+                Signal::Report(Report {
+                    is_clock_ahead: true,
+                    ..report(7, 0, Some(HealthFault::DiskFull), None)
+                }),
+                Body::ReadResponse { read: 0x8000_0047_0000_0000, index: 7 },
             ),
             (
                 Signal::Report(Report { has_paused_elections: true, ..report(7, 0, None, None) }),

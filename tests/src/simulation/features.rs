@@ -58,12 +58,14 @@ const FEATURES: [(Feature, &str, u64); 14] = [
 ];
 
 /// The pairs that cannot meet, and why. A seed that draws both drops one of them.
-const EXCLUSIONS: [(Feature, Feature); 3] = [
+const EXCLUSIONS: [(Feature, Feature); 4] = [
     // A witness applies no command, so a group with one cannot split.
     (Feature::SplitOff, Feature::Witnesses),
     // A leader rejects the first witness or zone while a member runs 0.1.2, and such members afterwards.
     (Feature::Release012, Feature::Witnesses),
     (Feature::Release012, Feature::Zones),
+    // Such nodes send no reports, so they cannot confirm that log time lags.
+    (Feature::Release012, Feature::WallClocks),
 ];
 
 /// A set of features.

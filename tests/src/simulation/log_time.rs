@@ -189,6 +189,22 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
     }
     let lag_ms = offset_ms - after_ms;
     assert!(!has_other_voter || lag_ms <= CUT_MAX_MS, "log time lags all clocks by {lag_ms} ms");
+    check_fast_winner(plan, planner, world, offset_ms);
+}
+
+/// With all clocks at `offset_ms`, sets that of a follower ahead, and transfers leadership to it. Log time must not jump.
+fn check_fast_winner(plan: &Plan, planner: &mut Planner, world: &mut World, offset_ms: i64) {
+    let before_ms = write(plan, planner, world);
+    let Some(leader) = world.leader() else { return };
+    let membership = world.nodes[&leader].engine().membership();
+    let is_minority = |id: &u64| *id != leader && needs_other_full_voter(membership, *id);
+    let Some(node) = membership.voters().iter().copied().find(is_minority) else { return };
+    planner.run_now(world, EventKind::SetWallClock { node, offset_ms: offset_ms + HOUR_MS });
+    planner.run_now(world, EventKind::Transfer { node: leader, target: Some(node) });
+    advance(planner, world, world.now_us + plan.election_us);
+    let cut_ms = write(plan, planner, world) - before_ms;
+    assert!(cut_ms <= CUT_MAX_MS, "the clock of node {node} alone cuts leases by {cut_ms} ms");
+    planner.run_now(world, EventKind::SetWallClock { node, offset_ms });
 }
 
 fn needs_other_full_voter(membership: &Membership<Test>, leader: u64) -> bool {

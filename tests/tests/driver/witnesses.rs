@@ -198,7 +198,7 @@ async fn skew_after_write(cluster: &SimCluster<App>, id: u64) -> Option<i64> {
     cluster.raft(id).metrics().clock_skew_ms().map(|ms| (ms + 500).div_euclid(1000))
 }
 
-/// If it stepped down, it would be elected again and move log time to its clock.
+/// If it stepped down, it would only be elected again.
 #[test]
 fn leader_whose_clock_steps_keeps_leading_while_only_the_witness_responds() {
     let sim = Sim::new(1);
@@ -234,6 +234,7 @@ fn voter_whose_clock_is_ahead_takes_over_from_a_witness() {
         write(&cluster, 2..3).await;
         cluster.kill(other);
         cluster.network().heal();
-        assert_eq!(skew_after_write(&cluster, leader).await, Some(0));
+        assert_eq!(skew_after_write(&cluster, leader).await, Some(600), "log time does not jump");
+        assert_eq!(cluster.metrics(3).leader, Some(leader));
     });
 }

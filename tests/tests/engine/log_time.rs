@@ -119,6 +119,17 @@ fn idle_time_counts_across_leader_change_while_log_is_ahead_of_clocks() {
 
 const HOUR_MS: i64 = 3_600_000;
 
+fn after_noon(ms: i64) -> LogTime {
+    LogTime::from_millis(NOON.as_millis().saturating_add_signed(ms))
+}
+
+/// Restarts a node with its clock at `ms` after noon.
+fn reboot(cluster: &mut Cluster, id: u64, ms: i64) {
+    cluster.crash(id);
+    cluster.restart(id);
+    set_clock(cluster, id, after_noon(ms));
+}
+
 /// Sets clocks to `ms` after the log time of a command that `leader` writes first. Returns that time.
 fn step_clocks(cluster: &mut Cluster, leader: u64, ids: &[u64], ms: i64) -> i64 {
     let before = write(cluster, leader);
@@ -221,11 +232,15 @@ fn overwritten_entries_do_not_move_log_time() {
     for by_snapshot in [false, true] {
         let mut cluster = with_clock_lag(purging(), [0; 3]);
         cluster.elect_until(2);
-        step_clocks(&mut cluster, 2, &[1], 8 * HOUR_MS);
+        write(&mut cluster, 2);
+        reboot(&mut cluster, 1, 8 * HOUR_MS);
         cluster.skip(ELECTION_TIMEOUT_MS);
         cluster.step(1, Input::ForceCampaign);
         cluster.settle_but(|message| message.is_append());
-        assert!(cluster.is_leader(1));
+        assert!(
+            cluster.is_leader(1)
+                && after_noon(8 * HOUR_MS) <= cluster.node(1).disk.entries().last().unwrap().time
+        );
         cluster.isolate(&[1]);
         set_clock(&mut cluster, 1, NOON);
         cluster.elect_until(2);
@@ -274,4 +289,101 @@ fn sick_leader_does_not_keep_asking_a_voter_that_has_resigned_for_its_clock() {
     set_clock(&mut cluster, 1, NOON);
     cluster.run(6_000);
     assert_eq!(cluster.leader(), Some(1));
+}
+
+/// Voters with right clocks that report to their leader, node 1.
+fn reporting(voters: u64) -> Cluster {
+    let mut cluster = Cluster::of(voters);
+    cluster.sends_advisories = true;
+    (1..=voters).for_each(|id| set_clock(&mut cluster, id, NOON));
+    cluster.elect(1);
+    cluster
+}
+
+/// Crashes node 1, and lets `id` win the election. Its first entry stays in flight. Takes one election timeout.
+fn fail_over_to(cluster: &mut Cluster, id: u64) {
+    cluster.crash(1);
+    cluster.skip(ELECTION_TIMEOUT_MS);
+    cluster.step(id, Input::ForceCampaign);
+    while !cluster.is_leader(id) {
+        let letter = cluster.take_oldest().expect("the election is undecided");
+        cluster.deliver(letter);
+    }
+}
+
+/// The time of a command that the current leader writes.
+fn write_to_leader(cluster: &mut Cluster) -> i64 {
+    let leader = cluster.leader().unwrap();
+    let commands = cluster.commands(leader).len();
+    let time = write(cluster, leader);
+    assert_eq!(cluster.commands(leader).len(), commands + 1);
+    time
+}
+
+const TIMEOUT_MS: i64 = ELECTION_TIMEOUT_MS as i64;
+
+#[test]
+fn winner_whose_clock_is_ahead_of_the_log_time_that_it_has_seen_expires_nothing() {
+    for (voters, fast, ms) in [(3, &[3][..], 501), (3, &[3], 2 * HOUR_MS), (5, &[3, 4], 2 * HOUR_MS)] {
+        let mut cluster = reporting(voters);
+        let before = step_clocks(&mut cluster, 1, fast, ms);
+        cluster.run(5_000);
+        fail_over_to(&mut cluster, 3);
+        cluster.settle();
+        assert!(!fast.contains(&cluster.leader().unwrap()));
+        assert_eq!(write_to_leader(&mut cluster), before + 5_000 + TIMEOUT_MS);
+    }
+}
+
+#[test]
+fn voter_whose_clock_is_ahead_serves_without_a_jump_if_no_other_can_lead() {
+    let mut cluster = reporting(3);
+    let before = step_clocks(&mut cluster, 1, &[3], 2 * HOUR_MS);
+    fail_over_to(&mut cluster, 3);
+    let is_campaign = |body: Option<&_>| matches!(body, Some(openconsensus::Body::VoteRequest { .. }));
+    cluster.run_but(20 * ELECTION_TIMEOUT_MS, |message| message.from == 2 && is_campaign(message.body()));
+    assert_eq!(cluster.leader(), Some(3));
+    assert_eq!(write_to_leader(&mut cluster), before + 21 * TIMEOUT_MS);
+}
+
+/// The time of its last entry is ten seconds old, so it must not continue from that either.
+#[test]
+fn winner_that_has_rebooted_leaves_log_time_to_a_voter_that_knows_it() {
+    for error_ms in [2 * HOUR_MS, 0, -2 * HOUR_MS] {
+        let mut cluster = reporting(3);
+        let before = write(&mut cluster, 1);
+        cluster.run(10_000);
+        reboot(&mut cluster, 3, before + 10_000 + error_ms);
+        cluster.run(1_000);
+        fail_over_to(&mut cluster, 3);
+        cluster.settle();
+        assert_eq!(write_to_leader(&mut cluster), before + 11_000 + TIMEOUT_MS, "{error_ms}");
+    }
+}
+
+#[test]
+fn idle_time_counts_if_all_remaining_voters_have_rebooted() {
+    let mut cluster = reporting(3);
+    let before = write(&mut cluster, 1);
+    cluster.run(10_000);
+    (2..=3).for_each(|id| reboot(&mut cluster, id, before + 10_000));
+    cluster.run(1_000);
+    fail_over_to(&mut cluster, 3);
+    cluster.settle();
+    assert_eq!(write_to_leader(&mut cluster), before + 11_000 + TIMEOUT_MS);
+}
+
+/// A voter with a fault confirms it too.
+#[test]
+fn correction_during_an_election_reaches_log_time_before_the_next_command() {
+    for is_full in [false, true] {
+        let mut cluster = reporting(3);
+        cluster.step(2, Input::DiskFull { is_full });
+        let before = step_clocks(&mut cluster, 1, &[2, 3], HOUR_MS);
+        fail_over_to(&mut cluster, 3);
+        let early = cluster.write(3, 2);
+        assert!(matches!(cluster.reply(early), Some(Reply::NotLeader { .. })));
+        cluster.settle();
+        assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + TIMEOUT_MS);
+    }
 }

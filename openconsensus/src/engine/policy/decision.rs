@@ -182,7 +182,10 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 self.transfer(trouble, voters).unwrap_or(Decision::Stay)
             }
             Trouble::ClockAhead => {
-                self.transfer(trouble, full(&|_| true)).unwrap_or(Decision::StepDown(trouble, None))
+                let mut voters = full(&|_| true);
+                // Just after an election, a voter that is down looks no worse than the others.
+                voters.sort_by_key(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::Unknown));
+                self.transfer(trouble, voters).unwrap_or(Decision::StepDown(trouble, None))
             }
             Trouble::ApplyLate { delay, applied, .. } => {
                 let is_faster = |peer: &PeerCondition| {

@@ -132,6 +132,7 @@ impl<C: TypeConfig> Engine<C> {
             Role::Leader(leader) => {
                 !leader.has_requests(self.log.membership())
                     && !self.is_witness()
+                    && !self.awaits_clock_reports()
                     && self.log.membership_at().log_id.index <= self.log.committed()
                     && leader.peers.values().all(|peer| peer.removal_deadline.is_none())
             }

@@ -59,7 +59,7 @@ impl<C: TypeConfig> Log<C> {
     }
 
     /// The first known entry of the log's last term.
-    fn last_start(&self) -> LogId {
+    pub(in crate::engine::protocol) fn last_start(&self) -> LogId {
         *self.terms.last().expect("`terms` is never empty")
     }
 

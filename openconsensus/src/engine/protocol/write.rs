@@ -22,7 +22,7 @@ impl<C: TypeConfig> Engine<C> {
             || self.awaits_next_leader()
             || self.is_waking()
             || self.awaits_full_leader()
-            || self.must_resign_for_clock()
+            || self.holds_for_clock()
         {
             return Some(WriteHold::Transfer);
         }
@@ -87,12 +87,11 @@ impl<C: TypeConfig> Engine<C> {
             };
         }
         let is_forwarded = matches!(requester, Requester::Peer { .. });
-        let hold =
-            if is_forwarded && self.is_draining() && !self.is_witness() && !self.must_resign_for_clock() {
-                self.log_hold()
-            } else {
-                self.hold()
-            };
+        let hold = if is_forwarded && self.is_draining() && !self.is_witness() && !self.holds_for_clock() {
+            self.log_hold()
+        } else {
+            self.hold()
+        };
         let answer = if is_forwarded && hold == Some(WriteHold::Founding) {
             WriteAnswer::NotLeader
         } else {

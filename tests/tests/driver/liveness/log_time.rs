@@ -151,7 +151,8 @@ fn skew_reveals_one_wrong_clock_in_an_idle_group() {
         fleet.leading(1).unwrap().transfer_leadership(Some(3)).await.unwrap();
         group.idle().await;
         fleet.world.let_pass(ms(10_000)).await;
-        assert_eq!(skews(fleet), [Some(-HOURS), Some(-HOURS), Some(0)]);
+        assert_eq!(skews(fleet), [Some(0), Some(0), Some(HOURS)]);
+        assert_ne!(group.leader(), 3);
     });
 }
 

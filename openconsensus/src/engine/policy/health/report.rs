@@ -76,7 +76,7 @@ impl<C: TypeConfig> Policy<C> {
     ) -> Option<Action<C>> {
         let (health, sent) = (self.own_health(node), self.sent_report);
         let purged = node.is_witness.then(|| node.log.purged().index);
-        let is_clock_ahead = health.fault.is_none() && node.clock.is_skewed;
+        let is_clock_ahead = node.clock.is_skewed(node.term);
         let report =
             Report { health, purged, is_clock_ahead, has_paused_elections: node.has_paused_elections };
         let timeout = millis(node.config.election_timeout_ms);

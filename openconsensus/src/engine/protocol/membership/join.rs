@@ -428,7 +428,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let log_id = LogId { term: 1, index: 1 };
         let payload = Payload::Membership(membership);
-        self.clock.lead(log_id.term);
+        self.start_log_time(log_id.term, false);
         self.log.append(vec![Entry { log_id, time: self.clock.time(), payload }].into());
         let until = self.writes.of_entry(log_id.index, &self.log);
         let failure = Reply::InitializeFailed(InitializeError::Fatal(Fatal::Stopped));

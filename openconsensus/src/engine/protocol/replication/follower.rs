@@ -49,6 +49,7 @@ impl<C: TypeConfig> Engine<C> {
     #[cold]
     fn note_leader(&mut self, now: Instant, leader: C::NodeId) {
         self.is_loss_revealed = false;
+        self.clock.note_leader();
         self.await_needed_entries(now, leader);
         let (policy, node) = self.lend_policy(now);
         policy.note_leader(&node, leader);
@@ -98,7 +99,11 @@ impl<C: TypeConfig> Engine<C> {
         let last = self.log.last();
         self.append_from_leader(entries.starting_at(committed + 1));
         if last != self.log.last() && commit < last_sent && self.log.last().term == self.term {
-            self.clock.sample(self.term);
+            let is_first = self.log.last_start() == self.log.last();
+            // A new leader may be waiting to learn whether log time lags.
+            if self.clock.sample(self.term, is_first) && self.clock.is_skewed(self.term) {
+                self.report_health(now, from);
+            }
         }
         self.acknowledge(from, last_sent, commit);
     }
