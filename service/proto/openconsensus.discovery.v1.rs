@@ -65,6 +65,9 @@ pub struct Report {
     /// The clusters from which its own was restored or recovered without fencing. Empty before 0.1.7.
     #[prost(string, repeated, tag = "24")]
     pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The nodes of which it knows that autopilot has removed them.
+    #[prost(uint64, repeated, tag = "25")]
+    pub evicted: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ancestor {
@@ -103,6 +106,25 @@ pub struct ConflictRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConflictResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EvictionRequest {
+    #[prost(uint64, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EvictionResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InviteRequest {
+    /// Unset for whichever node has the address.
+    #[prost(uint64, optional, tag = "1")]
+    pub id: ::core::option::Option<u64>,
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InviteResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -135,10 +157,12 @@ pub enum Outcome {
     Unspecified = 0,
     /// The caller is a member. The leader completes its promotion, and the removal of the member that it replaces.
     Member = 1,
-    /// The caller's removal is committed.
+    /// The caller's removal is committed. For all that the leader knows, an operator has requested it.
     Removed = 2,
     /// The caller has data of this cluster, but has lost entries that it had acknowledged.
     DataLost = 3,
+    /// The caller's removal is committed, but it may return: autopilot has removed it, or another member has its address.
+    Evicted = 4,
 }
 impl Outcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -151,6 +175,7 @@ impl Outcome {
             Self::Member => "OUTCOME_MEMBER",
             Self::Removed => "OUTCOME_REMOVED",
             Self::DataLost => "OUTCOME_DATA_LOST",
+            Self::Evicted => "OUTCOME_EVICTED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -160,6 +185,7 @@ impl Outcome {
             "OUTCOME_MEMBER" => Some(Self::Member),
             "OUTCOME_REMOVED" => Some(Self::Removed),
             "OUTCOME_DATA_LOST" => Some(Self::DataLost),
+            "OUTCOME_EVICTED" => Some(Self::Evicted),
             _ => None,
         }
     }

@@ -74,9 +74,9 @@ impl Autopilot {
 
     /// Manages the membership until the node's current leadership ends. Returns at once on a node that does not lead.
     ///
-    /// [`NodeBuilder::autopilot`] calls it in each term. It needs a tokio runtime, and is cancel-safe.
+    /// [`NodeBuilder::autopilot`] does this in each term, and also lets the removed nodes return. It needs a tokio runtime, and is cancel-safe.
     pub async fn run<C: NodeTypes>(self, raft: &Raft<C>) {
-        driver::run(self, Arc::new(raft.clone())).await;
+        driver::run(self, Arc::new(raft.clone()), None).await;
     }
 }
 
@@ -85,8 +85,7 @@ impl<P: Service> NodeBuilder<P> {
     pub fn autopilot(mut self, autopilot: Autopilot) -> Self {
         self.plan.voters_target = autopilot.voters as u64;
         self.leader_task(move |leader| {
-            let raft = leader.raft().clone();
-            async move { autopilot.run(&raft).await }
+            driver::run(autopilot, Arc::new(leader.raft().clone()), Some(leader.discovery()))
         })
     }
 }

@@ -1,6 +1,7 @@
 //! One node of a service: its stores, ports and background tasks.
 
 mod access;
+mod alone;
 mod builder;
 mod compare;
 pub(crate) mod discovery;

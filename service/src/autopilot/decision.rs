@@ -42,6 +42,15 @@ impl Decision {
         }
     }
 
+    /// The members that this change removes, if any.
+    pub(super) fn removed(&self) -> Option<BTreeSet<u64>> {
+        match self {
+            Self::Promote(_) => None,
+            Self::Replace { voter, .. } => Some([*voter].into()),
+            Self::RemoveVoters(ids) | Self::RemoveLearners(ids) | Self::CancelGoal(ids) => Some(ids.clone()),
+        }
+    }
+
     /// The request for this change. It is never `Set`, which the leader defers if a learner has just fallen behind: it would then
     /// complete at any later time, whatever the members' health.
     pub(super) fn change<C: NodeTypes>(&self, view: &View) -> MembershipChange<C> {

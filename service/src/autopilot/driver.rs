@@ -1,6 +1,7 @@
 //! Samples the leader's metrics, and executes and logs the decisions.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -9,6 +10,7 @@ use openconsensus::{LogId, RoleName};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Autopilot, Decision, View, history};
+use crate::node::discovery::Discovery;
 use crate::server::AnyRaft;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -16,7 +18,11 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns when the current leadership ends. All history is local, so each term starts without any.
-pub(super) fn run(autopilot: Autopilot, raft: AnyRaft) -> BoxFuture<'static, ()> {
+pub(super) fn run(
+    autopilot: Autopilot,
+    raft: AnyRaft,
+    node: Option<Arc<Discovery>>,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let term = raft.latest_metrics().term;
         let (mut view, mut sampled_at) = (View::default(), Instant::now());
@@ -42,7 +48,8 @@ pub(super) fn run(autopilot: Autopilot, raft: AnyRaft) -> BoxFuture<'static, ()>
             }
             match autopilot.decide(&view) {
                 Some(decision) => {
-                    change.set(execute(&raft, decision, view.clone(), metrics.membership.log_id).fuse())
+                    let expected = metrics.membership.log_id;
+                    change.set(execute(&raft, node.clone(), decision, view.clone(), expected).fuse());
                 }
                 None => report_dead_voters(autopilot, &view, &mut reported),
             }
@@ -51,12 +58,21 @@ pub(super) fn run(autopilot: Autopilot, raft: AnyRaft) -> BoxFuture<'static, ()>
 }
 
 /// Requests the change, which the leader rejects unless the membership is still the `expected` one of `view`.
-async fn execute(raft: &AnyRaft, decision: Decision, view: View, expected: LogId) {
+async fn execute(
+    raft: &AnyRaft,
+    node: Option<Arc<Discovery>>,
+    decision: Decision,
+    view: View,
+    expected: LogId,
+) {
     let (voters, learners) = (&view.voters, &view.learners);
     tracing::info!(name: "autopilot.decision", ?voters, ?learners, "autopilot: {decision}");
     if let Err(error) = raft.change_membership(decision.change(&view), Some(expected)).await {
         tracing::warn!(name: "autopilot.failed", error = %error.failure.text, "autopilot could not {decision}");
         tokio::time::sleep(RETRY_DELAY).await;
+    } else if let Some((node, ids)) = node.zip(decision.removed()) {
+        // It outlasts this leadership, and an unreachable member does not delay the next decision.
+        tokio::spawn(node.announce_eviction(ids));
     }
 }
 

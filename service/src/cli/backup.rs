@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use openconsensus_network_grpc::cluster::format_id;
 use serde_json::{Value, json};
 
 use super::ClientArgs;
 use super::new_cluster::{FenceArgs, TermArgs, print_next_steps, to_json, with_progress};
+use super::source::SourceArgs;
 use super::values::trimmed;
 use crate::address::{parse_address, parse_reachable};
 use crate::client::ClientError;
@@ -42,7 +44,7 @@ pub struct RestoreArgs {
     /// A file from `backup`
     file: PathBuf,
     /// Only verify and describe the file
-    #[arg(long, conflicts_with_all = ["id", "address", "data_dir", "no_fence", "replace_live"])]
+    #[arg(long, conflicts_with_all = ["id", "address", "data_dir", "no_fence", "replace_live", "from_cluster"])]
     check: bool,
     /// The id of the first node of the new cluster; by default a random one
     #[arg(long)]
@@ -53,6 +55,8 @@ pub struct RestoreArgs {
     /// Its new data directory
     #[arg(long, value_name = "DIR", required_unless_present = "check")]
     data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    source: SourceArgs,
     #[command(flatten)]
     fence: FenceArgs,
     #[command(flatten)]
@@ -99,9 +103,9 @@ pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
 ///
 /// # Errors
 ///
-/// The backup is invalid, or the data directory is not empty. Nothing is created.
+/// The backup is invalid or not of the pinned cluster, or the data directory is not empty. Nothing is created.
 pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) -> Result<Exit> {
-    let RestoreArgs { file, id, address, data_dir, fence, term, json, .. } = args;
+    let RestoreArgs { file, id, address, data_dir, source, fence, term, json, .. } = args;
     let backup =
         Progress::during("verifying the backup", async |_| BackupFile::<S>::open(&file, program)).await?;
     let (Some(address), Some(data_dir)) = (address, data_dir) else {
@@ -112,6 +116,7 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
         }
         return Ok(Exit::Done);
     };
+    source.check(program, &file, backup.info().cluster_id)?;
     let target = term.target(data_dir, address);
     let restored = Progress::during("creating the store", async |progress| {
         repair::restore_with(store, &backup, id, fence.old_nodes(), &with_progress(&target, progress)).await
@@ -123,6 +128,7 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
         output["fencing"] = (!fence.no_fence).into();
         say!("{output}")?;
     } else {
+        say!("{}: {}", file.display(), backup.info())?;
         fence.warning().map_or(Ok(()), |warning| say!("{warning}"))?;
         print_next_steps(program, &new, &target)?;
     }
@@ -141,6 +147,7 @@ fn info_json(file: &Path, info: &BackupInfo) -> Value {
     json!({
         "file": file.to_string_lossy(),
         "cluster": info.cluster,
+        "source_cluster_id": format_id(info.cluster_id),
         "index": info.last.index,
         "term": info.last.term,
         "size_bytes": info.size_bytes,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::readmit;
 use super::values::trimmed;
 use crate::Program;
 use crate::address::{NodeAddress, parse_address, parse_reachable, split};
@@ -62,14 +63,14 @@ impl Change {
 
 #[derive(Clone, Debug, Subcommand)]
 enum MemberCommand<P: Program> {
-    /// Add a learner, which receives the log but does not vote
+    /// Add a learner, which receives the log but does not vote. Or let a removed node return
     Add {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// The node, as in 4=127.0.0.1:7004
-        #[arg(value_name = "ID=HOST:PORT")]
-        node: NodeAddress,
-        /// Wait up to this many seconds for it to catch up
+        /// The node, as in 4=127.0.0.1:7004. A node with --peers needs only its address, and joins as an empty one would
+        #[arg(value_name = "[ID=]HOST:PORT", value_parser = parse_newcomer)]
+        node: (Option<u64>, String),
+        /// Wait up to this many seconds for it to catch up, or with --peers to start and join
         #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
         wait: Option<Duration>,
     },
@@ -188,6 +189,13 @@ impl MemberRef {
     }
 }
 
+fn parse_newcomer(text: &str) -> Result<(Option<u64>, String), String> {
+    if text.contains(':') && !text.contains('=') {
+        return Ok((None, parse_reachable(text.trim())?));
+    }
+    text.parse().map(|NodeAddress { id, address }| (Some(id), address))
+}
+
 fn parse_move(text: &str) -> Result<(MemberRef, String), String> {
     let (member, address) = text.split_once('=').ok_or_else(|| {
         format!(
@@ -254,14 +262,25 @@ pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
 }
 
 impl Change {
-    fn add(self, node: NodeAddress, wait: Option<Duration>) -> Run {
+    fn add(self, (id, address): (Option<u64>, String), wait: Option<Duration>) -> Run {
         Box::pin(async move {
-            let change =
-                with_lag(&self.admin, node.id, self.admin.member_add(node.id, &node.address, wait)).await?;
-            self.print(&change, &format!("node {} at {} is a learner", node.id, node.address))?;
+            let Some(id) = id else { return self.readmit(&address, wait).await };
+            let change = match with_lag(&self.admin, id, self.admin.member_add(id, &address, wait)).await {
+                Err(ClientError::Refused(_)) if readmit::accepts(&self.admin, id, &address).await => {
+                    return self.readmit(&address, wait).await;
+                }
+                change => change?,
+            };
+            self.print(&change, &format!("node {id} at {address} is a learner"))?;
             // A note says that `--wait` expired before the learner caught up.
             Ok(if change.note.is_some() { Exit::Negative } else { Exit::Done })
         })
+    }
+
+    async fn readmit(&self, address: &str, wait: Option<Duration>) -> Result<Exit> {
+        let (member, change) = readmit::readmit(&self.admin, address, wait).await?;
+        self.print(&change, &format!("node {} at {} is a member", member.id, member.address))?;
+        Ok(Exit::Done)
     }
 
     fn promote(self, members: Vec<MemberRef>) -> Run {

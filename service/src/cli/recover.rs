@@ -4,9 +4,11 @@ use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use openconsensus_network_grpc::cluster::format_id;
 use serde_json::{Value, json};
 
 use super::new_cluster::{FenceArgs, TermArgs, print_next_steps, to_json, with_progress};
+use super::source::SourceArgs;
 use super::values::trimmed;
 use crate::address::parse_reachable;
 use crate::node::{discovery, fencing};
@@ -31,6 +33,8 @@ pub struct RecoverArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
     fence: FenceArgs,
     #[command(flatten)]
     term: TermArgs,
@@ -43,7 +47,7 @@ pub struct RecoverArgs {
 ///
 /// # Errors
 ///
-/// No directory is usable, they belong to different clusters, or the operator does not confirm. Nothing is changed.
+/// No directory is usable, they belong to different clusters or not to the pinned one, or the operator does not confirm. Nothing is changed.
 pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) -> Result<Exit> {
     if let Some(file) = args.dirs.iter().find(|dir| dir.is_file()) {
         return Err(Failure::refused(format!(
@@ -64,6 +68,7 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
             program.name()
         )));
     };
+    args.source.check(program, &choice.survivor.dir, choice.survivor.cluster_id)?;
     explain(&choice).iter().try_for_each(|line| args.print(line))?;
     let Choice { survivor, last, beyond_gap, complete_upto, .. } = choice;
     let fenced = args.warn_of_successors()?;
@@ -133,7 +138,12 @@ impl RecoverArgs {
 fn explain<C: NodeTypes>(choice: &Choice<'_, C>) -> Vec<String> {
     let Choice { survivor, last, beyond_gap, complete_upto, .. } = choice;
     let id = survivor.id;
-    let mut lines = Vec::from_iter(survivor.is_witness.then(|| {
+    let mut lines = vec![format!(
+        "The data is that of cluster {:?} with the id {}.",
+        survivor.cluster,
+        format_id(survivor.cluster_id)
+    )];
+    lines.extend(survivor.is_witness.then(|| {
         format!("No full replica has data, but the witness {id} has the whole log. It becomes a full replica: start it without --witness.")
     }));
     lines.extend(survivor.replays.iter().map(|(dir, log)| {
@@ -210,6 +220,7 @@ fn survivor_json<C: NodeTypes>(survivor: &Survivor<C>) -> Value {
     json!({
         "data_dir": survivor.dir.to_string_lossy(),
         "id": survivor.id,
+        "source_cluster_id": format_id(survivor.cluster_id),
         "index": survivor.log.last.index,
         "term": survivor.log.last.term,
         "committed_index": survivor.log.hard_state.commit,

@@ -50,7 +50,11 @@ impl<P: Service> NodeBuilder<P> {
     /// Sets the addresses of all nodes, in any order. Give all nodes the same list, and no [`id`](Self::id).
     ///
     /// The nodes bootstrap a cluster once all of them run and are empty. An empty node that finds a cluster joins it, in place of the
-    /// member that had its address. A node that was removed before its start [restarts](Node::must_restart) and joins under a new id.
+    /// member that had its address. A node that was replaced before its start, or that autopilot has removed,
+    /// [restarts](Node::must_restart) and joins under a new id. Any other removed node stays out.
+    ///
+    /// A node that lists only itself neither adds members nor starts as one of several, unless it is
+    /// [pinned](Self::require_cluster_id) or has [`no_bootstrap`](Self::no_bootstrap).
     pub fn peers(mut self, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.plan.origin = Origin::Peers(addresses.into_iter().map(Into::into).collect());
         self
@@ -65,6 +69,9 @@ impl<P: Service> NodeBuilder<P> {
     }
 
     /// Bootstraps a cluster with these members, unless the directory has data. Give all of them the same list.
+    ///
+    /// With a single member, the cluster grows only once that node runs with [`wait_to_be_added`](Self::wait_to_be_added) instead, or
+    /// is [pinned](Self::require_cluster_id).
     pub fn initial_members(mut self, members: impl IntoIterator<Item = (u64, String)>) -> Self {
         self.plan.origin = Origin::First(NodeList(members.into_iter().collect()));
         self

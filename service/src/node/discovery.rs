@@ -2,7 +2,9 @@
 
 mod calls;
 mod conflict;
+pub(crate) mod evictions;
 mod facts;
+mod founding;
 mod guards;
 pub(crate) mod last_peers;
 mod pinned;
@@ -47,8 +49,11 @@ use crate::metrics::clock::now_ms;
 use crate::server::{AnyRaft, Findings};
 use crate::store::Untyped;
 
+#[cfg(feature = "cli")]
+pub(crate) use calls::invite;
 pub(super) use conflict::check_no_conflict;
 pub(crate) use conflict::has_conflict;
+pub(super) use founding::FoundsAlone;
 pub(super) use pinned::check_directory;
 pub(super) use restored::check_restored;
 pub(super) use task::Task;
@@ -65,12 +70,14 @@ const CALL_INTERVAL_MAX: Duration = Duration::from_millis(1250);
 pub(super) const SERVICE: &str = "openconsensus.discovery.v1.Discovery";
 
 /// The part of a node that other nodes discover. Every node has one, so that no node bootstraps over its cluster.
-pub(super) struct Discovery {
+pub(crate) struct Discovery {
     raft: AnyRaft,
     /// The fields of the report that do not change while the node runs.
     constant: Report,
     /// The id of the cluster to which the node is pinned.
     required_cluster: Option<String>,
+    founds_alone: Option<FoundsAlone>,
+    has_fixed_id: bool,
     /// See [`Plan::sibling_addresses`].
     sibling_addresses: Vec<String>,
     /// Only forked, so that a settled node keeps no connections.
@@ -95,6 +102,12 @@ pub(super) struct Discovery {
     voters: Arc<Mutex<BTreeMap<u64, Probe>>>,
     /// The members that have stopped, because their committed entries conflict with this cluster's.
     conflicts: Mutex<BTreeSet<u64>>,
+    /// The nodes that autopilot has removed, the oldest first.
+    evicted: Mutex<Vec<u64>>,
+    /// Held while their file is written.
+    evicted_file: tokio::sync::Mutex<()>,
+    /// Whether an operator has let this node return, since it last knew itself to be a member.
+    is_invited: tokio::sync::watch::Sender<bool>,
 }
 
 /// What discovery asks the transport to the peers.
@@ -130,6 +143,7 @@ impl Discovery {
             gate.set(None);
         }
         let is_unlisted = !peers.is_empty() && !peers.contains(&address);
+        let founds_alone = plan.founds_alone(&address);
         let constant = Report {
             cluster_name: plan.cluster.clone(),
             id: raft.id(),
@@ -145,6 +159,8 @@ impl Discovery {
             raft,
             constant,
             required_cluster: plan.required_cluster.map(format_id),
+            founds_alone,
+            has_fixed_id: plan.id.is_some(),
             sibling_addresses: plan.sibling_addresses.clone(),
             caller: Caller::new(plan),
             transport,
@@ -160,12 +176,24 @@ impl Discovery {
             started_ms: now_ms(),
             voters: Arc::default(),
             conflicts: Mutex::default(),
+            evicted: evictions::load(&plan.data_dir).into(),
+            evicted_file: tokio::sync::Mutex::default(),
+            is_invited: tokio::sync::watch::Sender::new(false),
         }
     }
 
     /// Whether the node has expected addresses.
     pub(super) fn is_enabled(&self) -> bool {
         !self.constant.peers.is_empty()
+    }
+
+    pub(super) fn founds_alone(&self) -> Option<FoundsAlone> {
+        self.founds_alone
+    }
+
+    /// Why this node adds no member, if it does not.
+    pub(super) fn growth_refusal(&self) -> Option<String> {
+        self.founds_alone.map(|command| command.growth_refusal(self.constant.id))
     }
 
     /// Whether another cluster can keep the node from serving clients.
@@ -184,8 +212,8 @@ impl Discovery {
 
     pub(super) fn findings(&self) -> Findings {
         // A member's own status and its leader's explain what it waits for.
-        let is_outsider = self.raft.latest_metrics().standing == Standing::Outsider;
-        let waits_for = self.waits_for().clone().filter(|_| is_outsider);
+        let is_out = matches!(self.raft.latest_metrics().standing, Standing::Outsider | Standing::Removed);
+        let waits_for = self.waits_for().clone().filter(|_| is_out);
         Findings {
             other_cluster: self.gate.reason(),
             conflicts: self.conflicts(),
@@ -214,9 +242,11 @@ impl Discovery {
         let dir = self.data_dir.clone();
         let load = move || (Targets::load(&dir).ok(), HistoryFile::load(&dir).ok());
         let (targets, history) = tokio::task::spawn_blocking(load).await.unwrap_or_default();
+        let evicted = lock(&self.evicted).clone();
         Report {
             ancestors: targets.as_ref().map(ancestors).unwrap_or_default(),
             sources: history.into_iter().flat_map(|history| history.sources).collect(),
+            evicted,
             ..self.report(&self.raft.latest_metrics())
         }
     }

@@ -11,6 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 
+use super::discovery::Discovery;
 use super::limits::Limits;
 use super::plan::Plan;
 use super::proxy::{Proxy, Upstream};
@@ -27,6 +28,7 @@ pub(super) struct Parts<P: Service> {
     pub(super) reader: <P::Store as Store>::Reader,
     pub(super) admin: Arc<AdminService<Types<P>>>,
     pub(super) frontend: Frontend,
+    pub(super) discovery: Arc<Discovery>,
     /// Each running query holds a read lock.
     pub(super) queries: Arc<RwLock<()>>,
 }
@@ -68,6 +70,10 @@ impl<P: Service> NodeHandle<P> {
     /// The Raft node. A follower rejects writes and membership changes instead of forwarding them.
     pub fn raft(&self) -> &Raft<Types<P>> {
         self.0.admin.raft()
+    }
+
+    pub(crate) fn discovery(&self) -> Arc<Discovery> {
+        self.0.discovery.clone()
     }
 
     /// The store that the node was built with.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use openconsensus::{ClusterId, Config, NodeOptions, check_zone_name};
 use openconsensus_wal::WalOptions;
 
-use super::discovery::last_peers;
+use super::discovery::{FoundsAlone, evictions, last_peers};
 use super::{fencing, id_file, retired, witness};
 use crate::Profile;
 use crate::address::{
@@ -32,6 +32,7 @@ const FIRST_FILES: &[&str] = &[
     fencing::TARGETS,
     fencing::check_file::NAME,
     fencing::history_file::NAME,
+    evictions::NAME,
     last_peers::NAME,
     "reserve",
     "snapshots",
@@ -139,6 +140,13 @@ impl Plan {
     pub(super) fn peers(&self) -> Vec<String> {
         let Origin::Peers(peers) = &self.origin else { return Vec::new() };
         BTreeSet::from_iter(peers).into_iter().cloned().collect()
+    }
+
+    /// How the node at `address` would found a cluster alone, if it were empty.
+    pub(super) fn founds_alone(&self, address: &str) -> Option<FoundsAlone> {
+        let init = if let Origin::First(list) = &self.origin { &list.0 } else { &BTreeMap::new() };
+        let forbids_bootstrap = self.forbids_bootstrap || self.required_cluster.is_some();
+        FoundsAlone::of(address, &self.peers(), init, forbids_bootstrap)
     }
 
     /// `node_options`, with the settings that have builder methods of their own.

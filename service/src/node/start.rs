@@ -23,8 +23,8 @@ use super::ports::{self, Ports};
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, compare, disk_full, fencing,
-    initialize, leader, moved, priorities, retired, stores, witness, zone,
+    Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, alone, compare, disk_full,
+    fencing, initialize, leader, moved, priorities, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
@@ -57,13 +57,16 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     };
     let address = advertise.unwrap_or_else(|| ports.address().to_owned());
     moved::check_listed(&untyped, &address, plan).await?;
+    alone::check(&untyped, plan.founds_alone(&address)).await?;
     let grpc = Box::new(network.clone());
     let discovery = Arc::new(Discovery::new(untyped.clone(), grpc, plan, address.clone(), abandoned, is_new));
     let info = node_info(plan, address, reserve);
     let status = Box::new(network.clone());
     let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
     let calls = calls.with_tls(plan.tls.clone()).with_findings(findings(&raft, &discovery, plan));
+    let calls = calls.with_growth_refusal(discovery.growth_refusal());
     let handle = NodeHandle::<P>(Arc::new(Parts {
+        discovery: discovery.clone(),
         store: builder.store.clone(),
         reader,
         admin: Arc::new(AdminService { raft: raft.clone(), calls: Arc::new(calls) }),
@@ -247,6 +250,9 @@ fn spawn_tasks(
         fencing::run(targets, guard, discovery.clone(), &info.address, plan).map(|never| match never {}),
     );
     tasks.spawn(moved::watch(raft.clone(), info.address.clone(), plan).map(Ok));
+    if let Some(command) = discovery.founds_alone() {
+        tasks.spawn(alone::watch(raft.clone(), command));
+    }
     if !plan.priorities.is_empty() {
         let list = Vec::from_iter(plan.priorities.iter().map(|(at, priority)| format!("{at}={priority}")));
         tracing::info!(

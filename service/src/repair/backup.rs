@@ -45,6 +45,8 @@ struct Owner {
 pub struct BackupInfo {
     /// The name of its cluster.
     pub cluster: String,
+    /// The id of its cluster.
+    pub cluster_id: ClusterId,
     /// The last entry in its state.
     pub last: LogId,
     /// The size of the file.
@@ -81,7 +83,14 @@ impl<S: Store> BackupFile<S> {
             return Err(Failure::refused(format!("{name} is not a valid backup: it names no cluster")));
         }
         let members = meta.membership.membership.nodes().keys().copied().collect();
-        let info = BackupInfo { cluster: cluster.into(), last: meta.last, size_bytes: found.len(), members };
+        let cluster_id = meta.membership.membership.cluster();
+        let info = BackupInfo {
+            cluster: cluster.into(),
+            cluster_id,
+            last: meta.last,
+            size_bytes: found.len(),
+            members,
+        };
         Ok(Self { info, content, expanded })
     }
 
@@ -202,11 +211,13 @@ impl fmt::Display for Owner {
 
 impl fmt::Display for BackupInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster, last, size_bytes, members } = self;
+        let Self { cluster, cluster_id, last, size_bytes, members } = self;
+        let id = format_id(*cluster_id);
         let members = members.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         write!(
             f,
-            "cluster {cluster:?} up to entry {last}, {size_bytes} bytes, all checksums valid; its members were {members}"
+            "cluster {cluster:?} up to entry {last}, {size_bytes} bytes, all checksums valid; its members were {members}, \
+             and its id was {id}"
         )
     }
 }

@@ -10,7 +10,7 @@ use openconsensus_wal::{accept_lost_segments, inspect};
 
 use super::{Survivor, Target};
 use crate::Store;
-use crate::node::discovery::last_peers;
+use crate::node::discovery::{evictions, last_peers};
 use crate::node::{fencing, id_file, plan, retired};
 use crate::process::lease_promise;
 use crate::process::new_directory::{LOST_AND_FOUND, NewDirectory};
@@ -29,6 +29,7 @@ const NODE_FILES: &[&str] = &[
     id_file::FILE,
     id_file::LOCK,
     id_file::TEMPORARY,
+    evictions::NAME,
     last_peers::NAME,
     lease_promise::FILE,
     lease_promise::TEMPORARY,

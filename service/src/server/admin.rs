@@ -91,6 +91,7 @@ pub(crate) struct AdminCalls {
     health: Arc<HealthTracker>,
     tls: Option<Tls>,
     findings: Box<dyn Fn() -> Findings + Send + Sync>,
+    growth_refusal: Option<String>,
 }
 
 impl AdminCalls {
@@ -113,6 +114,7 @@ impl AdminCalls {
             scan_limit: ConcurrencyLimit::default(),
             tls: None,
             findings: Box::new(Findings::default),
+            growth_refusal: None,
         }
     }
 
@@ -124,6 +126,16 @@ impl AdminCalls {
     /// Reports `findings` as faults in the node's status.
     pub(crate) fn with_findings(self, findings: impl Fn() -> Findings + Send + Sync + 'static) -> Self {
         Self { findings: Box::new(findings), ..self }
+    }
+
+    /// Adds no member, if there is a `reason`.
+    pub(crate) fn with_growth_refusal(self, reason: Option<String>) -> Self {
+        Self { growth_refusal: reason, ..self }
+    }
+
+    fn check_newcomer(&self, address: &str) -> Result<(), Failure> {
+        check_address(address)?;
+        self.growth_refusal.clone().map_or(Ok(()), |reason| Err(refused(reason)))
     }
 
     fn counted<R: Fallible>(&self, call: &'static str, response: R) -> R {
@@ -184,7 +196,7 @@ impl AdminCalls {
 
     pub(super) async fn add_member(&self, request: proto::AddMemberRequest) -> proto::MemberResponse {
         let proto::AddMemberRequest { id, address, wait_ms } = request;
-        if let Err(failure) = check_address(&address) {
+        if let Err(failure) = self.check_newcomer(&address) {
             return self
                 .counted("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
         }
@@ -221,7 +233,7 @@ impl AdminCalls {
 
     pub(super) async fn replace_member(&self, request: proto::ReplaceMemberRequest) -> proto::MemberResponse {
         let proto::ReplaceMemberRequest { old, id, address, wait_ms } = request;
-        if let Err(failure) = check_address(&address) {
+        if let Err(failure) = self.check_newcomer(&address) {
             return self
                 .counted("member", proto::MemberResponse { failure: Some(failure), ..Default::default() });
         }

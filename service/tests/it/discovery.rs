@@ -3,6 +3,7 @@
 mod clusters;
 mod ids;
 mod leadership;
+mod life_cycle;
 mod mistakes;
 mod model;
 mod pods;
@@ -157,12 +158,17 @@ async fn scales_from_three_to_five_to_three_to_five() {
     assert_eq!(pods.add("sum", 0).await, sum);
     assert_eq!((pods.node(3).id(), pods.get(3, "/live").await), (old[0], 200));
 
-    // They return while the cluster is down, and keep their data until it is back.
+    // They return while the cluster is down, and keep their data until an operator adds them.
     pods.stop(0..4).await;
     pods.start(3..5).await;
     pods.await_status(4, "/ready", 200).await;
     assert_eq!([3, 4].map(|pod| pods.node(pod).id()), old);
     pods.start(0..3).await;
+    for (pod, id) in (3..5).zip(old) {
+        pods.await_text(pod, "/readyz", "it stays out until").await;
+        assert_eq!(pods.node(pod).id(), id);
+        life_cycle::member_add(&pods, &pods.addresses[pod]).await.unwrap();
+    }
     pods.await_voters().await;
     for pod in 3..5 {
         assert!(!old.contains(&pods.node(pod).id()));

@@ -154,6 +154,18 @@ async fn single<P: Service<Store = Store>>() -> (TempDir, Node<P>) {
     (dir, node)
 }
 
+/// As [`single`], after a restart that lets it add members.
+async fn first_of_several() -> (TempDir, Node<Counters>) {
+    let (dir, mut builders) = builders(Store::default, &addresses(1));
+    let first: NodeBuilder<Counters> = builders.remove(0);
+    let node = first.start().await.unwrap();
+    poll(TIMEOUT, INTERVAL, async || node.raft().read().await).await.unwrap();
+    node.shutdown().await;
+    let node = first.wait_to_be_added().start().await.unwrap();
+    poll(TIMEOUT, INTERVAL, async || node.raft().read().await).await.unwrap();
+    (dir, node)
+}
+
 /// A client that gives up on no attempt because the machine is loaded.
 fn client<A: Application>(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Client<A> {
     Client::with_options(endpoints, ClientOptions { attempt_timeout: TIMEOUT / 4, ..options() })

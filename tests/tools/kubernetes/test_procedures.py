@@ -197,6 +197,16 @@ class Procedures(unittest.TestCase):
         for pod in (3, 4):
             lease.shell(f"kubectl exec lease-{pod} -- test -d /var/lib/lease/data/retired")
 
+    def test_scaling_from_a_single_pod(self) -> None:
+        lease = self.lease
+        lease.edit_manifest("replicas: 3", "replicas: 1")
+        lease.edit_manifest(f",{address(1)},{address(2)}", "")
+        lease.follow("First start")
+        first = lease.grant("first")
+        lease.follow("Scaling up")
+        lease.voters(5)
+        self.assertEqual(lease.query("first"), first)
+
     def test_backup_is_restored_over_old_data_and_after_all_volumes_are_lost(self) -> None:
         lease = self.lease
         lease.follow("First start")
@@ -204,6 +214,7 @@ class Procedures(unittest.TestCase):
         saved = lease.grant("saved")
         lease.follow("Backup")
         lease.shell("mv lease-*.backup lease.backup")
+        source = lease.pin()
         for loses_volumes in (False, True):
             lost = lease.grant("late")
             if loses_volumes:
@@ -211,7 +222,13 @@ class Procedures(unittest.TestCase):
                     lease.lose_volumes(range(3))
                 lease.assert_none_becomes_ready()
             old_pin = lease.pin()
-            lease.follow("Stop the nodes", "Restore a backup", "Start the new cluster")
+            lease.follow("Stop the nodes")
+            restored = lease.try_shell(procedure("Restore a backup"))
+            self.assertEqual(restored.returncode, 0 if old_pin == source else 5, restored.stderr)
+            if old_pin != source:
+                self.assertIn(f"pass --from-cluster {source}", restored.stderr)
+                lease.shell(f"from='--from-cluster {source}'\n{procedure('Restore a backup')}")
+            lease.follow("Start the new cluster")
             self.assertNotEqual(lease.pin(), old_pin)
             lease.voters(3)
             self.assertEqual((lease.query("saved"), lease.query("late")), (saved, None))

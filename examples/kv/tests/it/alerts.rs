@@ -277,7 +277,7 @@ rules_fire! {
         Watch::new(rule, &[&cluster.nodes[one]]).until_it_fires();
     };
     fires_on_rejected_sender: "KvStrangerSpeaks" => |rule| {
-        let (ours, other) = (single(None, &[]), single(None, &["--cluster", "other"]));
+        let (ours, other) = (single(None, &[]), Cluster::start_to_grow(&["--cluster", "other"]));
         let mut watch = Watch::new(rule, &[&ours.nodes[0]]);
         other.kv(&["member", "add", &format!("4={}", ours.nodes[0].address)]);
         watch.until_it_fires();

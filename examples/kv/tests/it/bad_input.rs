@@ -151,7 +151,7 @@ fn node_of_another_cluster_is_rejected() {
 #[test]
 #[ignore = "needs a long run"]
 fn member_add_reports_wrong_address() {
-    let (ours, other) = (Cluster::start(1, &[]), Cluster::start(1, &[]));
+    let (ours, other) = (Cluster::start_to_grow(&[]), Cluster::start(1, &[]));
     let added = ours.kv(&["member", "add", &format!("4={}", other.nodes[0].address)]);
     assert!(!added.err.contains("start it"), "{added:?}");
     added.fails(5, "it wants to reach node 4, this is node 1; correct the address of node 4");
@@ -218,7 +218,7 @@ fn status_reports_wrong_member_address_until_corrected() {
 /// not mistake the sender for its own peer with that id, either when it responds or when it accepts the connection.
 #[test]
 fn member_add_does_not_disrupt_cluster_with_same_name() {
-    let (ours, mut other) = (Cluster::start(1, &[]), Cluster::start(3, &[]));
+    let (ours, mut other) = (Cluster::start_to_grow(&[]), Cluster::start(3, &[]));
     if other.leader() != 0 {
         other.transfer(&["1"]).ok();
     }
@@ -280,6 +280,9 @@ fn invalid_membership_changes_are_rejected() {
     cluster.kv(&["transfer"]).fails(5, "no other voter");
     cluster.kv(&["member", "add", "2"]).fails(2, "not id=host:port");
     cluster.kv(&["member", "add", "2=0.0.0.0:1"]).fails(2, "cannot connect");
+    let second = format!("2={}", free_address());
+    cluster.kv(&["member", "add", &second]).fails(5, "with --join in place of --init");
+    cluster.kv(&["member", "replace", "1", &second]).fails(5, "the cluster cannot grow yet");
     let members = cluster.kv(&["member", "list"]).ok();
     assert_eq!(members, format!("1\t{}\tvoter\n", cluster.nodes[0].address));
     cluster.kv(&["put", "k", "v"]).ok();

@@ -191,7 +191,7 @@ fn initial_members_start_in_any_order() {
 /// A script that waits for a new member must not continue as if the member had caught up.
 #[test]
 fn member_add_fails_if_wait_times_out() {
-    let cluster = Cluster::start(1, &["--promotion-lag", "0", "--command-bytes", "8000000"]);
+    let cluster = Cluster::start_to_grow(&["--promotion-lag", "0", "--command-bytes", "8000000"]);
     let value = "x".repeat(7 << 20);
     cluster.kv_with_input(&["import", "-"], format!("k\t{value}\n").as_bytes()).ok();
     // The value does not fit on the new node's disk, so the node never catches up.
@@ -206,7 +206,7 @@ fn member_add_fails_if_wait_times_out() {
 /// The client must report a definite failure, not retry until its timeout and report an unknown outcome.
 #[test]
 fn adding_unreachable_node_fails_without_effect() {
-    let cluster = Cluster::start(1, &["--election-timeout-ms", "200"]);
+    let cluster = Cluster::start_to_grow(&["--election-timeout-ms", "200"]);
     let absent = format!("4={}", free_address());
     let added = cluster.kv(&["member", "add", &absent]);
     assert!(added.err.contains("Connection refused"), "{added:?}");
@@ -217,7 +217,7 @@ fn adding_unreachable_node_fails_without_effect() {
 /// The failure is definite. An unknown outcome would make the operator check for a change that never happened.
 #[test]
 fn promoting_unreachable_node_fails_without_effect() {
-    let cluster = Cluster::start(1, &["--election-timeout-ms", "200"]);
+    let cluster = Cluster::start_to_grow(&["--election-timeout-ms", "200"]);
     let mut new = Node::new(cluster.folder.path(), 4);
     new.start(&["--join", "--election-timeout-ms", "200"]);
     cluster.kv(&["member", "add", &format!("4={}", new.address), "--wait", "30"]).ok();

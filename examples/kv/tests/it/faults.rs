@@ -141,7 +141,7 @@ fn until_healthy(leader: &Node) {
 fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new(directory.path());
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start_to_grow(&[]);
     let mut learner = Node::new(directory.path(), 2);
     learner.start_in_shell(&disk.script, &["--join", "--log-hold-bytes", "1000"]);
     cluster.kv(&["member", "add", &format!("2={}", learner.address), "--wait", "60"]).ok();
@@ -298,6 +298,9 @@ fn commands_wait_for_a_slow_node_but_status_does_not() {
     }
     let ([cert, key, ca], endpoints) = (tls("admin"), format!("--endpoints={}", leader.address));
     let run = |args: &[&str]| kv(&[args, &[&endpoints, &cert, &key, &ca]].concat());
+    run(&["put", "started", "yes"]).ok();
+    leader.kill();
+    leader.start(&[&["--join"][..], &tls("node-1").each_ref().map(String::as_str)].concat());
     let (address, member) = (slow.address.clone(), format!("2={}", slow.address));
     until("the learner", || {
         let result = run(&["member", "add", &member]);

@@ -355,6 +355,16 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a single node, and restarts it with `--join`, so that it adds members.
+    #[track_caller]
+    pub(crate) fn start_to_grow(extra: &[&str]) -> Self {
+        let mut cluster = Self::start(1, extra);
+        cluster.nodes[0].kill();
+        cluster.nodes[0].start(&[&["--join"], extra].concat());
+        cluster.elect_first();
+        cluster
+    }
+
     /// Makes the first node campaign, to avoid waiting for an election timeout, and then writes the key `started`.
     #[track_caller]
     pub(crate) fn elect_first(&self) {

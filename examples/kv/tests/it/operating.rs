@@ -68,9 +68,9 @@ fn id_of(ready: &str) -> Option<&str> {
     ready.strip_prefix("ready: node ")?.split(' ').next().filter(|id| id.parse::<u64>().is_ok())
 }
 
-/// The first cluster id in `text`.
+/// The last cluster id in `text`.
 fn cluster_id_in(text: &str) -> Option<&str> {
-    text.split(|c: char| !c.is_ascii_hexdigit()).find(|word| word.len() == 32)
+    text.split(|c: char| !c.is_ascii_hexdigit()).rfind(|word| word.len() == 32)
 }
 
 /// The machines that the page speaks of.
@@ -297,6 +297,30 @@ fn a_node_with_the_variable_of_another_cluster_exits_with_5() {
     let printed = machines.shell(&machines.here(serve));
     assert!(fits("… has the data of cluster … move the directory aside… exit 5", &printed), "{printed}");
     assert!(!printed.contains("ready:"), "{printed}");
+}
+
+#[test]
+#[ignore = "needs some seconds"]
+fn restore_and_recover_take_another_clusters_data_only_if_it_is_named() {
+    let mut machines = Machines::new();
+    machines.run(FIRST);
+    machines.run("Back up");
+    (1..=3).for_each(|id| machines.node(id).kill());
+    let source = machines.variables.remove("KV_REQUIRE_CLUSTER_ID").unwrap();
+    let new = machines.here("/var/lib/kv/new");
+    for command in ["kv restore /backup/monday", "kv recover /var/lib/kv/1 --yes"] {
+        let command = machines.here(&format!("{command} --address node1:7001 --data-dir /var/lib/kv/new"));
+        for variable in ["KV_REQUIRE_CLUSTER_ID", "KV_CLUSTER_ID"] {
+            let pinned = format!("{variable}={} {command}", "7".repeat(32));
+            let printed = machines.shell(&format!("{pinned}; echo exit $?"));
+            let refusal =
+                format!("… is from cluster {source}, but {variable} is 777… --from-cluster {source} exit 5");
+            assert!(fits(&refusal, &printed) && !Path::new(&new).exists(), "{printed}");
+            let printed = machines.shell(&format!("{pinned} --from-cluster {source}; echo exit $?"));
+            assert!(fits(&format!("…{source}… a new cluster is in … exit 0"), &printed), "{printed}");
+            fs::remove_dir_all(&new).unwrap();
+        }
+    }
 }
 
 #[test]

@@ -36,7 +36,12 @@ fn backup_restores_as_new_cluster_with_different_members() {
     let dir = first.dir.to_str().unwrap().to_owned();
     let restore = ["restore", path, "--id", "7", "--address", &address, "--data-dir", &dir];
     kv(&[&restore[..], &["--after-term", "5000000000"]].concat()).fails(5, "empty nodes could not join");
+    let source = cluster.kv(&["status", "--json"]).json()["cluster_id"].as_str().unwrap().to_owned();
+    kv(&[&restore[..], &["--from-cluster", &"7".repeat(32)]].concat())
+        .fails(5, &format!("is from cluster {source}"));
+    assert!(!first.dir.exists());
     let summary = kv(&[&restore[..], &["--after-term", "4000000000"]].concat()).ok();
+    assert!(summary.contains(&format!("its id was {source}")), "{summary}");
     assert!(
         summary.contains(&format!("kv serve --id 7 --cluster kv --listen {address} --data-dir {dir}")),
         "{summary}"

@@ -166,6 +166,9 @@ fn member_add_reports_untrusted_certificate() {
     let [mut node, mut new] = [1, 2].map(|id| Node::new(directory.path(), id));
     let list = format!("1={}", node.address);
     node.start(&[&["--init", list.as_str()], &*as_strs(&certs.args("node-1"))].concat());
+    node.kv(&[&["put", "started", "yes"], &*as_strs(&certs.args("client"))].concat()).ok();
+    node.kill();
+    node.start(&[&["--join"], &*as_strs(&certs.args("node-1"))].concat());
     new.start(&[&["--join"], &*as_strs(&other.args("node-2"))].concat());
     let member = format!("2={}", new.address);
     let added = node.kv(&[&["member", "add", &member], &*as_strs(&certs.args("admin"))].concat());

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tonic::{Code, Request, Status};
 
 use super::SERVICE;
-use super::proto::{ConflictRequest, JoinRequest, JoinResponse, ProbeRequest, Report};
+use super::proto::{ConflictRequest, EvictionRequest, JoinRequest, JoinResponse, ProbeRequest, Report};
 use super::rules::{Probe, Probes};
 use crate::address::for_clients;
 use crate::client::{Admin, Connection, Target, describe, is_untrusted, send_unary};
@@ -89,6 +89,11 @@ impl Caller {
         drop(self.call(address, "ReportConflict", request.encode_to_vec().into(), PROBE_TIMEOUT).await);
     }
 
+    /// A member that misses the call lacks the record, which the others have.
+    pub(super) async fn report_eviction(&self, address: &str, request: &EvictionRequest) {
+        drop(self.call(address, "ReportEviction", request.encode_to_vec().into(), PROBE_TIMEOUT).await);
+    }
+
     async fn report(&self, address: &str, request: ProbeRequest) -> Result<Report, Status> {
         let response = self.call(address, "Probe", request.encode_to_vec().into(), PROBE_TIMEOUT).await?;
         let report: Report = decode(response)?;
@@ -113,13 +118,7 @@ impl Caller {
     ) -> Result<Bytes, Status> {
         let connect = || Connection::new(self.profile, Vec::new(), self.options.clone());
         let connection = self.connections().entry(address.to_owned()).or_insert_with(connect).clone();
-        let call = async {
-            let node = connection.stub(address, Target::Any).await?;
-            let path = format!("/{SERVICE}/{method}");
-            Ok(send_unary(node, &path, Request::new(request)).await?.into_inner())
-        };
-        let late = |_| Err(Status::deadline_exceeded("no response in time"));
-        let response = tokio::time::timeout(timeout, call).await.unwrap_or_else(late);
+        let response = call(&connection, address, method, request, timeout).await;
         if response.is_err() {
             // The address may have moved to another machine.
             self.connections().remove(address);
@@ -130,6 +129,33 @@ impl Caller {
     fn connections(&self) -> MutexGuard<'_, BTreeMap<String, Connection>> {
         super::lock(&self.connections)
     }
+}
+
+/// Lets the node at `address` return to the cluster of `admin`, provided that it has the `id`.
+#[cfg(feature = "cli")]
+pub(crate) async fn invite(admin: &Admin, id: Option<u64>, address: &str) -> Result<(), Status> {
+    let cluster = admin.cluster_id().ok_or_else(|| Status::unavailable("no member has named the cluster"))?;
+    let cluster_id = openconsensus_network_grpc::cluster::format_id(cluster);
+    let request = super::proto::InviteRequest { id, cluster_id }.encode_to_vec().into();
+    // Without the pin, which an empty node would reject.
+    let connection = Connection::new(admin.profile(), Vec::new(), admin.options().clone());
+    call(&connection, address, "Invite", request, PROBE_TIMEOUT).await.map(drop)
+}
+
+async fn call(
+    connection: &Connection,
+    address: &str,
+    method: &str,
+    request: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, Status> {
+    let call = async {
+        let node = connection.stub(address, Target::Any).await?;
+        let path = format!("/{SERVICE}/{method}");
+        Ok(send_unary(node, &path, Request::new(request)).await?.into_inner())
+    };
+    let late = |_| Err(Status::deadline_exceeded("no response in time"));
+    tokio::time::timeout(timeout, call).await.unwrap_or_else(late)
 }
 
 async fn accepts_connections(address: &str) -> bool {

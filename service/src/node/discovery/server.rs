@@ -5,9 +5,12 @@ use openconsensus::{Freshness, JoinError, MembershipChange, RaftMetrics, RoleNam
 use openconsensus_network_grpc::cluster::format_id;
 use tonic::Status;
 
-use super::proto::{ConflictResponse, JoinRequest, JoinResponse, Outcome, ProbeRequest, Report};
+use super::proto::{
+    ConflictResponse, EvictionResponse, InviteRequest, InviteResponse, JoinRequest, JoinResponse, Outcome,
+    ProbeRequest, Report,
+};
 use super::rules::{self, Admission};
-use super::{Discovery, SERVICE, bootstrap, format_store, members};
+use super::{Discovery, SERVICE, bootstrap, format_store, lock, members};
 use crate::address::{is_loopback, parse_reachable};
 use crate::grpc::raw::{Methods, Responses, decode, unary, unknown_method};
 use crate::server::ChangeErrorKind;
@@ -30,6 +33,14 @@ impl Methods for Discovery {
                 self.on_conflict(decode(request)?);
                 unary(&ConflictResponse {})
             }
+            "ReportEviction" => {
+                self.on_eviction(decode(request)?).await;
+                unary(&EvictionResponse {})
+            }
+            "Invite" => {
+                self.on_invite(&decode(request)?).map_err(Status::failed_precondition)?;
+                unary(&InviteResponse {})
+            }
             _ => return Err(unknown_method(method)),
         })
     }
@@ -39,6 +50,27 @@ impl Discovery {
     async fn probe(&self, request: ProbeRequest) -> Report {
         let links = if request.links { Some(self.links().await) } else { None };
         Report { links, ..self.report_with_ancestors().await }
+    }
+
+    fn on_invite(&self, request: &InviteRequest) -> Result<(), String> {
+        let Report { id, address, cluster_id, is_empty, is_outsider, .. } =
+            self.report(&self.raft.latest_metrics());
+        if request.id.is_some_and(|named| named != id) {
+            return Err(format!("node {id} runs at {address}"));
+        }
+        if !is_outsider && cluster_id != request.cluster_id {
+            return Err(format!(
+                "node {id} has the data of the other cluster {cluster_id}: start it with an empty directory"
+            ));
+        }
+        if !self.is_enabled() || self.has_fixed_id && !is_empty {
+            return Err(format!(
+                "node {id} runs with --id or without --peers, so it does not join by itself: start it with an empty \
+                 directory, and add it as ID={address}"
+            ));
+        }
+        self.is_invited.send_replace(true);
+        Ok(())
     }
 
     /// Fails if this node is the only member, and one at `joiner` could not reach it at the recorded address.
@@ -64,8 +96,12 @@ impl Discovery {
         if metrics.role != RoleName::Leader {
             return Err(Status::unavailable("it does not lead"));
         }
-        if let Some(outcome) = former_member(&metrics, &request)? {
+        let is_evicted = lock(&self.evicted).contains(&request.id);
+        if let Some(outcome) = former_member(&metrics, &request, is_evicted)? {
             return Ok(outcome);
+        }
+        if let Some(reason) = self.growth_refusal().filter(|_| request.id != metrics.id) {
+            return Err(Status::failed_precondition(reason));
         }
         self.check_reachable(&metrics, &request.address)?;
         let admission = rules::admit(&members(&metrics), &request, self.constant.voters_target == 0);
@@ -96,19 +132,22 @@ impl Discovery {
 }
 
 /// The outcome for a caller whose id the cluster has used up. `None` for a member or a new node.
-fn former_member(metrics: &RaftMetrics<Untyped>, caller: &JoinRequest) -> Result<Option<Outcome>, Status> {
+fn former_member(
+    metrics: &RaftMetrics<Untyped>,
+    caller: &JoinRequest,
+    is_evicted: bool,
+) -> Result<Option<Outcome>, Status> {
     let (id, membership) = (caller.id, &metrics.membership.membership);
     let Some(recorded) = membership.store(id) else { return Ok(None) };
-    if format_store(recorded) != caller.store_id {
-        if format_id(membership.cluster()) == caller.cluster_id {
-            return Ok(Some(Outcome::DataLost));
-        }
+    let is_recorded = format_store(recorded) == caller.store_id;
+    if !is_recorded && format_id(membership.cluster()) != caller.cluster_id {
         let error = JoinError::<Untyped>::IdUsed { id };
         Err(Status::failed_precondition(format!("{error}, or without --id and with an empty directory")))
     } else if membership.is_member(id) {
-        Ok(None)
+        Ok((!is_recorded).then_some(Outcome::DataLost))
     } else if metrics.is_removed(id) {
-        Ok(Some(Outcome::Removed))
+        let is_replaced = rules::others_at(membership.nodes(), id, &caller.address).next().is_some();
+        Ok(Some(if is_evicted || is_replaced { Outcome::Evicted } else { Outcome::Removed }))
     } else {
         Err(Status::unavailable(format!("the removal of node {id} is in progress")))
     }

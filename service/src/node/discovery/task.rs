@@ -1,4 +1,4 @@
-//! The loop that makes a node a member. It ends once the node is one.
+//! The loop that makes a node a member. It rests while the node is one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +32,7 @@ pub(in crate::node) struct Task {
     caller: Caller,
     /// Empty for none.
     zone: String,
-    has_fixed_id: bool,
-    /// Whether a removal would have happened during this run. The operator then wants the node gone.
+    /// Whether a removal would have happened during this run. The node then does not return by itself.
     stays_removed: bool,
     must_restart: Arc<AtomicBool>,
     pace: Pace,
@@ -47,7 +46,6 @@ impl Task {
             stays_removed: node.is_new,
             node,
             zone: plan.zone.clone().unwrap_or_default(),
-            has_fixed_id: plan.id.is_some(),
             must_restart,
             pace: Pace::new(),
         }
@@ -61,6 +59,16 @@ impl Task {
                 peers.join(",")
             );
         }
+        loop {
+            self.become_member().await?;
+            self.node.is_invited.send_replace(false);
+            // The node itself has the sender.
+            drop(self.node.is_invited.subscribe().wait_for(|is_invited| *is_invited).await);
+        }
+    }
+
+    /// Fails once the node must restart.
+    async fn become_member(&mut self) -> Result<()> {
         let mut would_abandon = false;
         while !self.is_settled().await {
             let (probes, metrics) = self.probe().await;
@@ -74,8 +82,8 @@ impl Task {
             match step {
                 Step::Initialize(members) => self.initialize(members).await,
                 Step::Join(leader) => {
-                    if let Some(reason) = self.join(&leader, own).await {
-                        return self.leave(reason).await;
+                    if let Some(reason) = self.join(&leader, own, &probes).await {
+                        return self.restart(reason).await;
                     }
                 }
                 Step::Abandon if is_confirmed => return self.restart(Reason::Abandoned).await,
@@ -134,8 +142,10 @@ impl Task {
         }
     }
 
-    /// Returns why this node's stores can never take part again, if they cannot.
-    async fn join(&mut self, leader: &str, own: Report) -> Option<Reason> {
+    /// Returns why this node must start again with empty stores, if it must.
+    async fn join(&mut self, leader: &str, own: Report, probes: &Probes) -> Option<Reason> {
+        // The leader may have joined after the eviction.
+        let is_evicted = rules::responses(probes).any(|(_, report)| report.evicted.contains(&own.id));
         let is_unlisted = !own.peers.contains(&own.address);
         let Report { id, address, store_id, cluster_id, .. } = own;
         let (zone, is_witness) = (self.zone.clone(), self.node.raft.is_witness());
@@ -147,10 +157,12 @@ impl Task {
         match response.map(|response| response.outcome()) {
             Ok(Outcome::Member) => {
                 self.stays_removed = true;
+                self.node.is_invited.send_replace(false);
                 self.pace.info(&format!("joined through the leader at {leader}; catching up"));
             }
-            Ok(Outcome::Removed) => return Some(Reason::Removed),
-            Ok(Outcome::DataLost) => return Some(Reason::DataLost),
+            Ok(Outcome::Removed) => return self.leave(Reason::Removed, is_evicted),
+            Ok(Outcome::Evicted) => return self.leave(Reason::Removed, true),
+            Ok(Outcome::DataLost) => return self.leave(Reason::DataLost, true),
             Ok(Outcome::Unspecified) => self.pace.warn(&format!("{leader} responds with an unknown outcome")),
             Err(status) if status.code() == Code::Unavailable => {
                 self.pace.info(&format!("waiting to join through {leader}: {}", describe(&status)));
@@ -160,25 +172,30 @@ impl Task {
         None
     }
 
-    async fn leave(&self, reason: Reason) -> Result<()> {
-        let id = self.node.raft.id();
-        *self.node.waits_for() = Some(format!("node {id} {reason}"));
-        if self.node.raft.has_diverged() == Some(true) {
-            tracing::warn!(
-                "node {id} {reason}, and keeps its data, which differs from that of other replicas: to rejoin, empty its \
-                 directory, or run `clear-divergence` and restart it"
-            );
-        } else if self.has_fixed_id {
-            tracing::warn!(
-                "node {id} {reason}: restart it without --id, and it joins under a new id; to keep the id, remove it \
-                 and add it again with an empty data directory"
-            );
+    /// Returns `reason` if the node joins again now. Otherwise it says what the node waits for.
+    fn leave(&mut self, reason: Reason, may_return: bool) -> Option<Reason> {
+        let Report { id, address, .. } = &self.node.constant;
+        let remedy = if self.node.raft.has_diverged() == Some(true) {
+            "it keeps its data, which differs from that of other replicas. To rejoin, empty its directory, or run \
+             `clear-divergence` and restart it"
+                .into()
+        } else if self.node.has_fixed_id {
+            "to keep its id, remove it if it is still a member, and add it with an empty data directory. For a new id, \
+             start it with an empty one and without --id"
+                .into()
+        } else if *self.node.is_invited.borrow() {
+            return Some(reason);
+        } else if !may_return {
+            format!(
+                "it stays out until you run `member add {address}`, or start it with an empty data directory"
+            )
         } else if reason == Reason::Removed && self.stays_removed {
-            tracing::warn!("node {id} {reason}: if it is restarted, it joins under a new id");
+            "if it is restarted, it joins under a new id".into()
         } else {
-            return self.restart(reason).await;
-        }
-        Ok(())
+            return Some(reason);
+        };
+        self.pace.warn(&format!("node {id} {reason}: {remedy}"));
+        None
     }
 
     /// Stops the node, and has its next start retire the data.

@@ -7,7 +7,7 @@ use std::{fs, io};
 use openconsensus_store_state::snapshot::Folder;
 use openconsensus_wal::inspect::is_log_file;
 
-use crate::node::discovery::last_peers;
+use crate::node::discovery::{evictions, last_peers};
 use crate::node::{fencing, id_file, plan, witness};
 use crate::process::new_directory::LOST_AND_FOUND;
 use crate::process::{atomic_file, lease_promise};
@@ -21,6 +21,7 @@ const KEPT: &[&str] = &[
     fencing::TARGETS,
     fencing::check_file::NAME,
     fencing::history_file::NAME,
+    evictions::NAME,
     last_peers::NAME,
     "reserve",
     LOST_AND_FOUND,

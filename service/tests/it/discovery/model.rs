@@ -7,6 +7,8 @@
 mod proto {
     include!("../../../proto/openconsensus.discovery.v1.rs");
 }
+#[path = "../../../src/node/discovery/founding.rs"]
+mod founding;
 #[path = "../../../src/node/discovery/guards.rs"]
 mod guards;
 #[path = "../../../src/node/discovery/pinned.rs"]
@@ -22,6 +24,7 @@ mod rules;
 mod startup;
 
 mod clusters;
+mod founder;
 mod histories;
 mod ordered;
 mod reuse;

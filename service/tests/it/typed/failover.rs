@@ -128,7 +128,7 @@ async fn unread_subscriptions_do_not_block_writes() {
 
 #[tokio::test]
 async fn read_at_a_witness_alone_fails_at_once() {
-    let (dir, leader) = single::<Counters>().await;
+    let (dir, leader) = first_of_several().await;
     let witness = builder(&dir.path().join("2"), &addresses(1)[0]).id(2).witness().wait_to_be_added();
     let (witness, admin) = (witness.start().await.unwrap(), client::<Counters>([leader.address()]));
     admin.write(&add("a", 1)).await.unwrap();

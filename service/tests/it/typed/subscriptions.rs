@@ -131,7 +131,7 @@ async fn backlog_of_several_pages_arrives_whole() {
 
 #[tokio::test]
 async fn snapshot_is_a_gap_unless_another_endpoint_has_the_commands() {
-    let (dir, leader) = single::<Counters>().await;
+    let (dir, leader) = super::first_of_several().await;
     let admin = client::<Counters>([leader.address()]);
     admin.write(&add("a", 1)).await.unwrap();
     let snapshot = admin.snapshot(leader.address()).await.unwrap().index;

@@ -67,7 +67,8 @@ async fn empty_node_joins_only_its_cluster() {
     pods.node(0).raft().change_membership(addition, None).await.unwrap_err();
     await_warning(&format!("this node joins only cluster {}", format_id(own))).await;
 
-    pods.stop([2]).await;
+    pods.stop(1..3).await;
+    pods.spawn(1, pinned(&pods, 1, &[1], own));
     pods.spawn(2, pinned(&pods, 2, &[0, 1, 2], own));
     pods.await_status(2, "/readyz", 200).await;
     assert_eq!((pods.membership(2).cluster(), pods.membership(0).nodes().len()), (own, 1));

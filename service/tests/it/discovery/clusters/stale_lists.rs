@@ -66,7 +66,9 @@ async fn refusal_ends_once_another_member_fences_its_cause() {
     let (mut pods, all) = (backed_up(5).await, [0, 1, 2, 3, 4]);
     pods.stop(0..3).await;
     restore(&pods, 3, 3).await;
-    serve(&mut pods, 3, &[3]).await;
+    // It has served with a list of only itself, and may grow.
+    pods.spawn(3, pods.builder(3).peers([&pods.addresses[3]]).no_bootstrap());
+    pods.await_status(3, "/readyz", 200).await;
     serve(&mut pods, 4, &all).await;
     await_targets(&pods, 4).await;
     pods.stop(3..5).await;
@@ -82,7 +84,9 @@ async fn refusal_ends_once_another_member_fences_its_cause() {
 #[ignore = "needs some seconds"]
 async fn clone_restarts_with_a_former_machine_that_has_joined_the_original() {
     let mut pods = backed_up(6).await;
-    rehearse(&mut pods, 3).await;
+    restore_with(&pods, 3, 3, &["--no-fence"]).await;
+    pods.spawn(3, pods.builder(3).peers([&pods.addresses[3]]).no_bootstrap());
+    pods.await_status(3, "/health", 200).await;
     serve(&mut pods, 4, &[3, 4]).await;
     serve(&mut pods, 5, &[3, 4, 5]).await;
     // `change` takes the first leader that it finds.
