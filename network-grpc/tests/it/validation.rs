@@ -269,9 +269,11 @@ async fn plaintext_is_served_only_on_loopback_unless_insecure() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "set `GrpcConfig::insecure` if the network is trusted")]
 async fn serving_plaintext_beyond_loopback_panics() {
-    let _serving = GrpcServer::bind("0.0.0.0:0").await.unwrap().serve_clients(&config(), Services::default());
+    let server = GrpcServer::bind("0.0.0.0:0").await.unwrap();
+    let serve = std::panic::AssertUnwindSafe(|| server.serve_clients(&config(), Services::default()));
+    let panic = std::panic::catch_unwind(serve).unwrap_err();
+    assert!(openconsensus::panic_message(&*panic).unwrap().contains("set `GrpcConfig::insecure`"));
 }
 
 #[tokio::test]

@@ -150,7 +150,7 @@ pub struct ServeArgs<P: Service> {
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_clients_administer: bool,
     /// Fail unless administration needs an admin certificate
-    #[arg(long, hide = true, requires = "tls_cert", conflicts_with_all = ["tls_optional", "tls_clients_administer"])]
+    #[arg(long, help_heading = "TLS", requires = "tls_cert", conflicts_with_all = ["tls_optional", "tls_clients_administer"])]
     tls_require_admin: bool,
     #[command(flatten)]
     autopilot: super::AutopilotArgs,
