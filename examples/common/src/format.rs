@@ -1,7 +1,8 @@
 //! The file and display formats of keys and values: tab-separated lines and JSON lines.
 //!
 //! **Tab-separated**: `key<TAB>value`, one pair a line. In both, a backslash begins an escape: `\t`, `\n`, `\r`, `\\`,
-//! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`.
+//! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`. So is the
+//! start of a field that an import could take for a spreadsheet's quoted cell or for a Windows path.
 //!
 //! **JSON lines**: `{"key": "...", "value": "..."}`, one object a line. A value that is not UTF-8 is written in
 //! hexadecimal as `"value_hex": "00ff"` in place of `"value"`, and such a key as `"key_hex"`.
@@ -12,6 +13,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ambiguity::{Quoting, has_windows_path};
 pub use crate::outcome::printable;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -64,7 +66,7 @@ impl Format {
 
     pub(crate) fn write_pair(self, out: &mut impl io::Write, key: &[u8], value: &[u8]) -> io::Result<()> {
         match self {
-            Self::Tsv => writeln!(out, "{}\t{}", escape(key), escape(value)),
+            Self::Tsv => writeln!(out, "{}\t{}", unambiguous(key), unambiguous(value)),
             Self::Jsonl => {
                 serde_json::to_writer(&mut *out, &JsonLine::of(key, value)).map_err(io::Error::from)?;
                 out.write_all(b"\n")
@@ -115,8 +117,8 @@ fn parse_tsv(line: &[u8], backslashes: Backslashes) -> Result<Pair, String> {
     let Some(tab) = line.iter().position(|byte| *byte == b'\t') else {
         let hint = if line.starts_with(b"{") {
             "; for JSON lines, pass --format jsonl"
-        } else if line.starts_with(b"\"") != line.ends_with(b"\"") {
-            "; a quoted field cannot span lines"
+        } else if line.iter().any(|byte| b",;".contains(byte)) {
+            "; if this is CSV, save it as tab-separated text"
         } else {
             ""
         };
@@ -224,6 +226,19 @@ pub fn escape(bytes: &[u8]) -> String {
         }
     }
     text
+}
+
+/// As [`escape`], in a form that an import reads without a flag.
+fn unambiguous(bytes: &[u8]) -> String {
+    let text = escape(bytes);
+    match bytes {
+        [first, rest @ ..]
+            if Quoting::of(text.as_bytes()) != Quoting::None || has_windows_path(text.as_bytes()) =>
+        {
+            format!(r"\x{first:02x}{}", escape(rest).replace(':', r"\x3a"))
+        }
+        _ => text,
+    }
 }
 
 fn push_byte(text: &mut String, byte: u8) {

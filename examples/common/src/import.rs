@@ -1,13 +1,14 @@
 //! Imports pairs from a file or standard input into a store, in bounded memory.
 
 pub mod batches;
+pub mod dialect;
 mod encoding;
 pub mod lines;
+mod source;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
 use std::time::Instant;
@@ -15,11 +16,13 @@ use std::time::Instant;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use crate::format::{Backslashes, Format, Keys, Pair};
+use crate::format::{Format, Keys, Pair};
 use crate::outcome::{Exit, Failure, Result};
 use crate::progress::Progress;
-use batches::{OnError, Reading, read_batches};
+use batches::{Event, OnError, Reading, first_ambiguous_line, read_batches};
+use dialect::Dialect;
 use lines::LINE_BYTES_MAX;
+use source::Source;
 use writer::Writer;
 
 /// Maximum pairs in one call of [`Sink::write`].
@@ -45,9 +48,8 @@ pub struct InputArgs {
     /// The line format. Default: JSON lines for .jsonl, .ndjson and .json, otherwise tab-separated
     #[arg(long)]
     format: Option<Format>,
-    /// In tab-separated lines, take backslashes as they are, and everything after the first tab as the value
-    #[arg(long)]
-    raw: bool,
+    #[command(flatten)]
+    dialect: Dialect,
     /// Maximum lines per batch of 1 MiB; values above 10000 act as 10000
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     batch: u32,
@@ -57,7 +59,7 @@ pub struct InputArgs {
     /// Maximum length of a line
     #[arg(long, default_value_t = LINE_BYTES_MAX, value_name = "BYTES")]
     line_bytes: usize,
-    /// What to do at a malformed or rejected line
+    /// What to do at a malformed, ambiguous or rejected line
     #[arg(long, default_value = "stop")]
     on_error: OnError,
 }
@@ -87,12 +89,13 @@ pub async fn run<S: Sink>(
     sink: S,
     report: impl FnOnce(&Summary) -> Result<()>,
 ) -> Result<Exit> {
-    let input = open(args)
+    let source = Source::open(&args.file)
         .map_err(|error| Failure::negative(format!("cannot read {}: {error}", args.file.display())))?;
-    let progress = input.progress.clone();
+    let is_typed = args.file.as_os_str() == "-" && io::IsTerminal::is_terminal(&io::stdin());
+    let progress = if is_typed { Progress::hidden() } else { Progress::new("bytes", source.size_bytes()) };
     let reading = Reading {
         format: args.format.unwrap_or_else(|| Format::of_path(&args.file)),
-        backslashes: if args.raw { Backslashes::Literal } else { Backslashes::Escape },
+        dialect: args.dialect,
         keys: S::KEYS,
         line_bytes: args.line_bytes,
         batch_lines: BATCH_LINES_MAX.min(args.batch as usize),
@@ -100,10 +103,11 @@ pub async fn run<S: Sink>(
     };
     let started = Instant::now();
     let (sender, events) = mpsc::channel(1);
+    let read_progress = progress.clone();
     // Not a blocking task: the runtime would wait for a read of standard input when it shuts down.
     let reader = std::thread::Builder::new()
         .name("import".into())
-        .spawn(move || read_batches(BufReader::with_capacity(1 << 18, input), reading, &sender))
+        .spawn(move || check_and_read(source, reading, read_progress, &sender))
         .map_err(|error| Failure::negative(format!("cannot start a thread: {error}")))?;
     let writer = Writer::new(sink, args.in_flight as usize, args.on_error, progress.clone());
     let (mut summary, written) = writer.run(events).await;
@@ -119,6 +123,27 @@ pub async fn run<S: Sink>(
     })
 }
 
+/// Sends the batches of `source`, unless it has an ambiguous line. Blocks.
+fn check_and_read(source: Source, reading: Reading, progress: Progress, events: &mpsc::Sender<Event>) {
+    const BUFFER_BYTES: usize = 1 << 18;
+    let checked = if reading.format == Format::Tsv && reading.on_error == OnError::Stop {
+        source
+            .look_ahead(|ahead| first_ambiguous_line(BufReader::with_capacity(BUFFER_BYTES, ahead), reading))
+    } else {
+        Ok((None, source))
+    };
+    let (line, reason) = match checked {
+        Ok((None, source)) => {
+            let input = Input { source: source.into_reader(), progress };
+            return read_batches(BufReader::with_capacity(BUFFER_BYTES, input), reading, events);
+        }
+        Ok((Some((line, reason)), _)) => (line, format!("{reason}. Nothing was imported")),
+        Err(error) => (1, error.to_string()),
+    };
+    // The receiver is gone if the import was interrupted.
+    let _ = events.blocking_send(Event::Failed { line, reason });
+}
+
 struct Input {
     source: Box<dyn Read + Send>,
     progress: Progress,
@@ -128,16 +153,4 @@ impl Read for Input {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         self.source.read(out).inspect(|bytes| self.progress.advance(*bytes as u64))
     }
-}
-
-fn open(args: &InputArgs) -> io::Result<Input> {
-    if args.file.as_os_str() == "-" {
-        let is_typed = io::IsTerminal::is_terminal(&io::stdin());
-        let progress = if is_typed { Progress::hidden() } else { Progress::new("bytes", None) };
-        return Ok(Input { source: Box::new(io::stdin()), progress });
-    }
-    let file = File::open(&args.file)?;
-    let metadata = file.metadata()?;
-    let progress = Progress::new("bytes", metadata.is_file().then_some(metadata.len()));
-    Ok(Input { source: Box::new(file), progress })
 }

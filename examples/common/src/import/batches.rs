@@ -5,9 +5,10 @@ use std::io::BufRead;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::mpsc::error::SendError;
 
+use super::dialect::Dialect;
 use super::encoding::decode;
 use super::lines::Lines;
-use crate::format::{Backslashes, Format, Keys, Pair};
+use crate::format::{Format, Keys, Pair};
 
 /// Maximum bytes of keys and values in a batch. A larger pair is a batch of its own.
 pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -26,7 +27,7 @@ pub struct Batch {
 pub enum Event {
     /// Well-formed lines.
     Batch(Batch),
-    /// A malformed line. With [`OnError::Stop`] it is the last event.
+    /// A malformed or ambiguous line. With [`OnError::Stop`] it is the last event.
     Malformed {
         /// Its number.
         line: u64,
@@ -56,8 +57,8 @@ pub enum OnError {
 pub struct Reading {
     /// The line format.
     pub format: Format,
-    /// What a backslash means.
-    pub backslashes: Backslashes,
+    /// What an ambiguous tab-separated line means.
+    pub dialect: Dialect,
     /// Which keys are well formed.
     pub keys: Keys,
     /// Maximum bytes of a line.
@@ -86,7 +87,6 @@ fn read_until_closed(
         Err(error) => return failed(1, error),
     };
     let mut batch = Batch::default();
-    let mut warned = Vec::new();
     let mut lines = Lines::with_limit(input, reading.line_bytes);
     for line in 1.. {
         let Some(read) = lines.next() else { break };
@@ -94,21 +94,12 @@ fn read_until_closed(
             Ok(read) => read.text,
             Err(error) => return batch.send(events).and_then(|()| failed(line, error)),
         };
-        if text.as_ref().is_ok_and(|text| reading.is_blank(text)) {
-            continue;
-        }
-        let parsed = text.and_then(|text| {
-            let pair = reading.format.parse_pair(&text, reading.backslashes, reading.keys)?;
-            let escapes = reading.escape_warning(&text, lines.is_crlf);
-            for warning in reading.warning(&text, &pair).into_iter().chain(escapes) {
-                if warned.contains(&warning) {
-                    continue;
-                }
-                warned.push(warning);
-                tracing::warn!(line, "{warning}");
-            }
-            Ok(pair)
-        });
+        let parsed = match reading.parse(text, lines.has_crlf) {
+            Parsed::Blank => continue,
+            Parsed::Pair(pair) => Ok(pair),
+            Parsed::Malformed(reason) => Err(reason),
+            Parsed::Ambiguous(reason) => Err(reason.to_owned()),
+        };
         match (parsed, reading.on_error) {
             (Ok(pair), _) => {
                 let bytes = pair.0.len() + pair.1.len();
@@ -131,34 +122,43 @@ fn read_until_closed(
     batch.send(events)
 }
 
-impl Reading {
-    /// Why a well-formed line may not mean what its author intended.
-    pub(super) fn warning(&self, line: &[u8], (key, value): &Pair) -> Option<&'static str> {
-        let is_quoted = |field: &[u8]| matches!(field, [b'"', .., b'"']);
-        let is_unclosed = |field: &[u8]| {
-            field.starts_with(b"\"") && field.split(|byte| *byte == b'"').count().is_multiple_of(2)
-        };
-        if str::from_utf8(line).is_err() {
-            Some("the input is not UTF-8; values are stored byte for byte")
-        } else if self.format == Format::Tsv && (is_quoted(key) || is_quoted(value)) {
-            Some("a field is quoted, as spreadsheets write it; the quotes are stored as data")
-        } else if self.format == Format::Tsv && is_unclosed(value) {
-            Some("a quoted field does not end on its line; a multi-line cell is cut there, so use JSON lines")
-        } else {
-            None
+/// The number of the ambiguous line at which an import of `input` would stop, and the reason.
+pub(super) fn first_ambiguous_line(input: impl BufRead, reading: Reading) -> Option<(u64, &'static str)> {
+    let mut lines = Lines::with_limit(decode(input).ok()?, reading.line_bytes);
+    loop {
+        let line = lines.next()?.ok()?;
+        match reading.parse(line.text, lines.has_crlf) {
+            Parsed::Blank | Parsed::Pair(_) => {}
+            Parsed::Malformed(_) => return None,
+            Parsed::Ambiguous(reason) => return Some((line.number, reason)),
         }
     }
+}
 
-    /// An export never has CRLF, so backslashes in such a line are probably those of Windows paths.
-    fn escape_warning(&self, line: &[u8], is_crlf: bool) -> Option<&'static str> {
-        let has_escapes = self.format == Format::Tsv && self.backslashes == Backslashes::Escape;
-        (is_crlf && has_escapes && line.contains(&b'\\'))
-            .then_some(r"backslashes are read as escapes; to keep a path such as C:\temp, pass --raw")
-    }
+enum Parsed {
+    /// Only whitespace, and not the export of a pair of whitespace.
+    Blank,
+    Pair(Pair),
+    Malformed(String),
+    Ambiguous(&'static str),
+}
 
-    /// Whether the line is only whitespace, and not the export of a pair of whitespace.
-    fn is_blank(&self, line: &[u8]) -> bool {
-        line.trim_ascii().is_empty() && self.format.parse_pair(line, self.backslashes, self.keys).is_err()
+impl Reading {
+    fn parse(&self, line: Result<Vec<u8>, String>, has_crlf: bool) -> Parsed {
+        let line = match line {
+            Ok(line) => line,
+            Err(reason) => return Parsed::Malformed(reason),
+        };
+        let resolved = match self.format {
+            Format::Tsv => self.dialect.resolve(&line, has_crlf),
+            Format::Jsonl => Ok(line[..].into()),
+        };
+        match resolved.map(|line| self.format.parse_pair(&line, self.dialect.backslashes(), self.keys)) {
+            Ok(Ok(pair)) => Parsed::Pair(pair),
+            Ok(Err(_)) if line.trim_ascii().is_empty() => Parsed::Blank,
+            Ok(Err(reason)) => Parsed::Malformed(reason),
+            Err(reason) => Parsed::Ambiguous(reason),
+        }
     }
 }
 

@@ -26,8 +26,8 @@ pub struct Lines<R> {
     bytes_max: usize,
     /// Whether the rest of an overlong line is still to be skipped. It may be endless, so the error is returned first.
     is_within_line: bool,
-    /// Whether the last line ended with CRLF.
-    pub(super) is_crlf: bool,
+    /// Whether any line so far has ended with CRLF.
+    pub(super) has_crlf: bool,
 }
 
 impl<R: BufRead> Lines<R> {
@@ -38,7 +38,7 @@ impl<R: BufRead> Lines<R> {
 
     /// The lines of `reader`, each of at most `bytes_max` without its line end.
     pub fn with_limit(reader: R, bytes_max: usize) -> Self {
-        Self { reader, number: 0, bytes_max, is_within_line: false, is_crlf: false }
+        Self { reader, number: 0, bytes_max, is_within_line: false, has_crlf: false }
     }
 
     fn next_line(&mut self) -> io::Result<Option<Line>> {
@@ -51,7 +51,7 @@ impl<R: BufRead> Lines<R> {
             return Ok(None);
         }
         self.number += 1;
-        self.is_crlf = text.ends_with(b"\r\n");
+        self.has_crlf |= text.ends_with(b"\r\n");
         while text.pop_if(|byte| matches!(byte, b'\n' | b'\r')).is_some() {}
         let text = if self.is_within_line || self.bytes_max < text.len() {
             let remedy =

@@ -6,19 +6,22 @@ use std::sync::{Arc, Mutex};
 use clap::{Args, FromArgMatches};
 use fastrand::Rng;
 
-use super::batches::{BATCH_BYTES_MAX, Event};
+use super::batches::BATCH_BYTES_MAX;
+use super::dialect::Quotes;
 use super::*;
 use crate::export::Export;
 
+const UNDECIDED: Dialect = Dialect { raw: false, escaped: false, quotes: None, binary: false };
 const TSV: Reading = Reading {
     format: Format::Tsv,
-    backslashes: Backslashes::Escape,
+    dialect: UNDECIDED,
     keys: Keys::Text,
     line_bytes: LINE_BYTES_MAX,
     batch_lines: 2,
     on_error: OnError::Stop,
 };
-const RAW: Reading = Reading { backslashes: Backslashes::Literal, ..TSV };
+const RAW: Reading = Reading { dialect: Dialect { raw: true, ..UNDECIDED }, ..TSV };
+const ESCAPED: Reading = Reading { dialect: Dialect { escaped: true, ..UNDECIDED }, ..TSV };
 const JSON: Reading = Reading { format: Format::Jsonl, ..TSV };
 const CONTINUE: Reading = Reading { on_error: OnError::Continue, ..TSV };
 
@@ -80,18 +83,73 @@ fn input_that_would_be_misread_is_rejected_with_its_cause() {
 }
 
 #[test]
-fn spreadsheet_quotes_and_other_encodings_get_a_warning() {
-    let warning =
-        |line: &[u8]| TSV.warning(line, &TSV.format.parse_pair(line, TSV.backslashes, TSV.keys).unwrap());
-    assert!(warning(b"a\t\"say \"\"hi\"\"\"").unwrap().contains("quoted"));
-    assert!(warning(b"a\tM\xfcller").unwrap().contains("UTF-8"));
-    assert_eq!(warning(b"a\t{\"b\":\"\\xfc\"}"), None);
+fn ambiguous_line_is_an_error_that_names_the_flag_which_decides_it() {
+    let quotes = |quotes| Reading { dialect: Dialect { quotes: Some(quotes), ..UNDECIDED }, ..TSV };
+    let (keep, remove) = (quotes(Quotes::Keep), quotes(Quotes::Remove));
+    let binary = Reading { dialect: Dialect { binary: true, ..UNDECIDED }, ..TSV };
+    let cases: [(&[u8], &str, Reading, &str); 14] = [
+        (b"a\tC:\\temp\n", "--raw", RAW, r"a=C:\temp"),
+        (b"a\tC:\\temp\n", "--escaped", ESCAPED, "a=C:\temp"),
+        (b"a\t(d:\\new)\n", "--raw", RAW, r"a=(d:\new)"),
+        (b"a\t..\\new\n", "--raw", RAW, r"a=..\new"),
+        (b"a\t\\\\pc\\tmp\n", "--raw", RAW, r"a=\\pc\tmp"),
+        (b"a\tmy\\files\n", "--raw", RAW, r"a=my\files"),
+        (b"a\tdir\\new\r\n", "--raw", RAW, r"a=dir\new"),
+        (b"\r\ndir\\new\t1", "--raw", RAW, r"dir\new=1"),
+        (b"a\t\"\"\"hi\"\"\"\r\n", "--quotes remove", remove, "a=\"hi\""),
+        (b"\"a\"\t\"b\tc\"\n", "--quotes remove", remove, "a=b\tc"),
+        (b"a\t\"\"\n", "--quotes remove", remove, "a="),
+        (b"a\t\"hi\"\n", "--quotes keep", keep, "a=\"hi\""),
+        (b"a\t\"one\n", "--quotes keep", keep, "a=\"one"),
+        (b"a\tM\xfcller\n", "--binary", binary, "a=M\u{fffd}ller"),
+    ];
+    for (input, flag, decided, pair) in cases {
+        let events = read(input, TSV);
+        assert!(matches!(&events[..], [only] if only.contains(flag)), "{input:?}: {events:?}");
+        assert!(first_ambiguous_line(input, TSV).is_some(), "{input:?}");
+        assert_eq!(read(input, decided), [pair]);
+    }
+    // One flag does not decide another's question.
+    assert!(read(&b"a\t\"hi\"\n"[..], RAW)[0].contains("--quotes"));
+    assert!(read(&b"a\t\"dir\\new\"\n"[..], remove)[0].contains("--raw"));
+    assert!(read(&b"a\t\"one\ntwo\"\n"[..], remove)[0].contains("JSON lines"));
+    for value in [r#"{"b":"\xfc"}"#, r#""b" or "c""#, r#"5" disk"#, r"one\ntwo", r"C:\\temp", r"to do:\nit"] {
+        assert_eq!(first_ambiguous_line(format!("a\t{value}").as_bytes(), TSV), None, "{value}");
+    }
+}
+
+#[test]
+fn late_ambiguous_line_of_a_file_or_a_pipe_imports_nothing() {
+    let text = format!("{}last\t\"quoted\"\n", "key\tvalue\n".repeat(20_000));
+    let mut file = tempfile::tempfile().unwrap();
+    io::Write::write_all(&mut file, text.as_bytes()).unwrap();
+    io::Seek::rewind(&mut file).unwrap();
+    for source in [Source::File(file), Source::Pipe(Box::new(io::Cursor::new(text)))] {
+        let (sender, mut events) = mpsc::channel(20_000);
+        check_and_read(source, TSV, Progress::hidden(), &sender);
+        assert!(matches!(events.try_recv(), Ok(Event::Failed { line: 20_001, .. })));
+        assert!(events.try_recv().is_err());
+    }
+}
+
+#[test]
+fn endless_pipe_is_inspected_only_at_its_start_and_loses_no_byte() {
+    let source = Source::Pipe(Box::new(b"start".chain(io::repeat(b'x'))));
+    let (inspected, source) = source.look_ahead(|ahead| io::copy(ahead, &mut io::sink())).unwrap();
+    assert!(inspected.is_err(), "a cut line must not pass for the last one");
+    let mut start = [0; 6];
+    let mut reader = source.into_reader();
+    reader.read_exact(&mut start).unwrap();
+    assert_eq!(
+        (&start, io::copy(&mut reader.take(65 << 20), &mut io::sink()).unwrap()),
+        (b"startx", 65 << 20)
+    );
 }
 
 #[test]
 fn errors_quote_little_of_the_input_and_no_control_characters() {
     let long = format!(r#"{{"key":"a","\u001b[31m\u009b{}":0}}"#, "x".repeat(10_000));
-    for (input, reading) in [(long.as_str(), JSON), ("a\t\\\x1b", TSV), ("a\t\\x\x1b[", TSV)] {
+    for (input, reading) in [(long.as_str(), JSON), ("a\t\\\x1b", ESCAPED), ("a\t\\x\x1b[", ESCAPED)] {
         let error = &read(input.as_bytes(), reading)[0];
         assert!(
             error.contains(r"\u{1b}") && !error.contains(char::is_control) && error.len() < 400,
@@ -151,11 +209,11 @@ fn args<A: Args + FromArgMatches>(file: &std::path::Path) -> A {
 /// Random bytes, and whatever the formats and the encoding detection treat specially.
 fn arbitrary(random: &mut Rng) -> Vec<u8> {
     let special =
-        b"\t|\n|\r| |\\|\\x|\"|{|\0|a\0|\xef\xbb\xbf|\xff\xfe|\x1f\x8b|PK\x03\x04|\xc2\x85|\xf0\x9f\xa6\x80";
+        b"C:|.|:|C|\t|\n|\r| |\\|\\x|\"|{|\0|a\0|\xef\xbb\xbf|\xff\xfe|\x1f\x8b|PK\x03\x04|\xc2\x85|\xf0\x9f\xa6\x80";
     let special: Vec<_> = special.split(|byte| *byte == b'|').collect();
-    let pieces = 0..random.usize(..4);
+    let pieces = 0..random.usize(..5);
     let piece =
-        |_| special.get(random.usize(..20)).map_or_else(|| vec![random.u8(..)], |piece| piece.to_vec());
+        |_| special.get(random.usize(..24)).map_or_else(|| vec![random.u8(..)], |piece| piece.to_vec());
     pieces.flat_map(piece).collect()
 }
 

@@ -74,7 +74,7 @@ pub async fn scan(args: ScanArgs) -> Result<Exit> {
             let written = match (args.json, args.hex) {
                 (true, _) => Format::Jsonl.write_line(&mut out, &key, &value),
                 (false, true) => writeln!(out, "{}\t{}", escape(key.as_bytes()), hex(&value)),
-                (false, false) => Format::Tsv.write_line(&mut out, &key, &value),
+                (false, false) => writeln!(out, "{}\t{}", escape(key.as_bytes()), escape(&value)),
             };
             if !unless_closed(written)? {
                 return Ok(Exit::Done);

@@ -5,13 +5,14 @@ use std::io::{BufReader, BufWriter, Write};
 use std::path::Path;
 
 use cli_common::import::batches::{Event, OnError, Reading, read_batches};
+use cli_common::import::dialect::{Dialect, Quotes};
 use cli_common::import::lines::LINE_BYTES_MAX;
 use fastrand::Rng;
 use tokio::sync::mpsc;
 
 use super::imported::Line;
 use super::load::KEY_PREFIX;
-use crate::format::{Backslashes, Format, Keys, Pair};
+use crate::format::{Format, Keys, Pair};
 use crate::outcome::{Failure, Result};
 
 /// Lines in one request.
@@ -57,7 +58,8 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
     let file = File::open(path).map_err(|error| fail(format!("cannot be read: {error}")))?;
     let reading = Reading {
         format: Format::of_path(path),
-        backslashes: Backslashes::Escape,
+        // The lines are only a load, so any reading of an ambiguous one will do.
+        dialect: Dialect { raw: false, escaped: true, quotes: Some(Quotes::Keep), binary: true },
         keys: Keys::Text,
         line_bytes: LINE_BYTES_MAX,
         batch_lines: BATCH_LINES,

@@ -59,14 +59,15 @@ async fn import_stops_when_cluster_is_unavailable() {
 }
 
 #[tokio::test]
-async fn multi_line_cells_and_windows_paths_get_a_warning() {
-    let (address, _) = server(vec![]).await;
-    let result = import(&address, &[], "a\t\"one\ntwo\"\r\n".into()).await;
-    assert!(result.err.contains("multi-line cell"), "{result:?}");
-    result.fails(1, "a quoted field cannot span lines");
-    for (args, end, warns) in [(&[][..], "\r\n", true), (&[], "\n", false), (&["--raw"], "\r\n", false)] {
-        let result = import(&address, args, format!(r"a{}C:\temp\new{end}", '\t')).await;
-        assert_eq!(result.err.contains("--raw"), warns, "{result:?}");
-        result.ok();
+async fn ambiguous_line_names_its_flag_and_writes_nothing() {
+    let (address, script) = server(vec![]).await;
+    let cases =
+        [("C:\\temp\\new\r\n", "--raw"), ("C:\\temp\\new\n", "--raw"), ("\"one\ntwo\"\r\n", "--quotes")];
+    for (value, flag) in cases {
+        let result = import(&address, &["--batch", "1"], format!("a\t1\nb\t{value}")).await;
+        assert!(result.err.contains("line 2") && result.out.contains("imported 0 lines"), "{result:?}");
+        result.fails(1, flag);
     }
+    assert_eq!(script.calls(), 0);
+    import(&address, &["--raw", "--quotes", "remove"], "a\t\"C:\\temp\"\r\n".into()).await.ok();
 }

@@ -37,7 +37,7 @@ fn any_keys_survive_export_import_and_compaction() {
     let lines = "\tempty\n \t \na\t1\\r\n\\xef\\xbb\\xbfa\t\n\\xff\t\\x00\\xfe\n";
     fs::write(dir.join("windows.tsv"), format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).unwrap();
     let ((_source, from), (target, to)) = (serve(dir, "a", "127.0.0.1:0"), serve(dir, "b", "127.0.0.1:0"));
-    assert_eq!(succeeded(run(&from, "import windows.tsv")), "5 pairs\n");
+    assert_eq!(succeeded(run(&from, "import windows.tsv --escaped")), "5 pairs\n");
     succeeded(run(&from, "export pairs.jsonl"));
     succeeded(run(&to, "import pairs.jsonl"));
     assert_eq!(run(&to, "compact --data-dir b").status.code(), Some(5));
