@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import math
 import os
 import threading
 import time
@@ -57,6 +58,8 @@ FORWARD = (FORWARD_KEY, "leader")
 
 # A node sends a page at least once a second.
 PAGE_SECONDS = 1.1
+# A restored or recovered cluster starts at a term of at least the Unix time. Elections never get this far.
+RESTORED_TERM_MIN = 1_000_000_000
 OPTIONS = [
     ("grpc.max_receive_message_length", -1),
     # Only gRPC sees bytes arrive, so its keepalive tells a dead connection from a large response.
@@ -143,6 +146,8 @@ class Client(Generic[Command, Response, Query, Output]):
         if not endpoints or isinstance(endpoints, str):
             raise ValueError("endpoints must be a list of at least one HOST:PORT")
         self.cluster_id = cluster_id
+        # Indexes from this one on are known to be of this client's cluster.
+        self._first_index = 0 if cluster_id else math.inf
         self._endpoints, self._credentials, self._timeout = list(endpoints), credentials, timeout
         self._options = list(dict([*OPTIONS, *options]).items())
         self._processes: dict[tuple[int, int], Process] = {}
@@ -206,16 +211,20 @@ class Client(Generic[Command, Response, Query, Output]):
             return check(DataStub(router.channel(link, request.ByteSize())).Query(request, timeout, metadata))
 
         response = router.call(attempt, self._deadline())
+        self._first_index = min(self._first_index, response.index)
         return decode(response.output), response.index
 
     def subscribe(self, after: int) -> Iterator[Applied[Command, Response]]:
         """Yields each command after the index `after` once and in order, across failovers, or raises Gap."""
+        if 0 < after < self._first_index:
+            self._check_not_restored(after)
         while True:
             process = self._process()
             page, stream = self._open(process.router, after)
             try:
                 while not page.HasField("gap"):
                     for one in page.commands:
+                        self._first_index = min(self._first_index, one.index)
                         yield Applied(one.index, one.timestamp_ms, decode(one.command), decode(one.response))
                     after = page.upto
                     if process is not self._process():
@@ -226,6 +235,18 @@ class Client(Generic[Command, Response, Query, Output]):
             finally:
                 if process is self._process():
                     stream.close()
+
+    def _check_not_restored(self, after: int) -> None:
+        """A restored cluster reuses the indexes after its backup, for other commands."""
+
+        def attempt(link: Link, metadata: Metadata, timeout: float) -> admin.StatusResponse:
+            return AdminStub(link.channel).Status(admin.StatusRequest(), timeout, metadata)
+
+        if self._process().router.call(attempt, self._deadline()).status.term >= RESTORED_TERM_MIN:
+            raise Gap(
+                f"this cluster was restored or recovered, so index {after} may be from its predecessor: "
+                "query and subscribe after that index, or pass the index's cluster_id to the client"
+            )
 
     def _open(self, router: Router, after: int) -> tuple[data.SubscribeResponse, Stream]:
         def attempt(link: Link, metadata: Metadata, timeout: float) -> tuple[data.SubscribeResponse, Stream]:

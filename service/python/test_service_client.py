@@ -126,6 +126,27 @@ class Leases(unittest.TestCase):
         with self.assertRaises(Gap):
             next(self.client.subscribe(1 << 40))
 
+    def test_a_restored_cluster_rejects_an_index_without_its_cluster_id(self) -> None:
+        backup, [address] = f"{self.directory}/backup", free_addresses(1)
+        self.run_command("backup", backup)
+        for node in self.nodes.values():
+            node.kill()
+        restore = ["restore", backup, f"--address={address}", f"--data-dir={self.directory}/{address[-5:]}"]
+        subprocess.run([os.environ["LEASE"], *restore], check=True, capture_output=True)
+        serve(self, address, [address], self.directory)
+        client: LeaseClient = self.enterContext(Client([address], timeout=TIMEOUT))
+        client.write(acquire("first"))
+        _, index = client.query("first")
+        client.write(acquire("second"))
+        self.assertEqual(next(without_expiries(client, index)).command, acquire("second"))
+        with Client[Any, Any, str, Any]([address], client.cluster_id, timeout=TIMEOUT) as pinned:
+            self.assertEqual(next(without_expiries(pinned, index)).command, acquire("second"))
+        with (
+            Client[Any, Any, str, Any]([address], timeout=TIMEOUT) as other,
+            self.assertRaisesRegex(Gap, "predecessor"),
+        ):
+            next(other.subscribe(index))
+
     def test_another_cluster_id_is_rejected(self) -> None:
         with self.assertRaises(ClusterChanged):
             Client(self.addresses, cluster_id="1" * 32, timeout=TIMEOUT)

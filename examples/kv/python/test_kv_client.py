@@ -44,7 +44,8 @@ class StockClient(unittest.TestCase):
         for arguments in (["put", "started", "yes"], ["get", "started"]):
             options = [f"--endpoints={addresses[1]}", f"--timeout={TIMEOUT}"]
             subprocess.run([kv, *arguments, *options], check=True, stdout=subprocess.DEVNULL)
-        self.channel = self.enterContext(grpc.insecure_channel(addresses[1]))
+        self.address = addresses[1]
+        self.channel = self.enterContext(grpc.insecure_channel(self.address))
 
     def test_the_largest_value_fits_every_response(self) -> None:
         client = Client(self.channel, timeout=TIMEOUT)
@@ -65,6 +66,26 @@ class StockClient(unittest.TestCase):
         with self.subTest("backup"):
             parts = KvStub(self.channel).Backup(pb.BackupRequest())
             self.assertGreater(sum(len(part.data) for part in parts), len(largest))
+
+    def test_a_restored_cluster_rejects_an_index_without_its_cluster_id(self) -> None:
+        kv, directory = os.environ["KV"], self.enterContext(tempfile.TemporaryDirectory())
+        backup, data, address = f"{directory}/backup", f"--data-dir={directory}/data", free_addresses()[0]
+        subprocess.run([kv, "backup", backup, f"--endpoints={self.address}"], check=True, capture_output=True)
+        for node in self.nodes:
+            node.kill()
+        subprocess.run([kv, "restore", backup, f"--address={address}", data], check=True, capture_output=True)
+        command = [kv, "--log=error", "serve", f"--listen={address}", data, "--disk-reserve-bytes=0"]
+        self.addCleanup(self.enterContext(subprocess.Popen(command, stdout=subprocess.DEVNULL)).kill)
+        put = [kv, "put", "k", "1", f"--endpoints={address}", f"--timeout={TIMEOUT}"]
+        subprocess.run(put, check=True, stdout=subprocess.DEVNULL)
+        channel = self.enterContext(grpc.insecure_channel(address))
+        index = KvStub(channel).Status(pb.StatusRequest()).status.last_index
+        client = Client(channel, timeout=TIMEOUT)
+        client.put("k", b"2")
+        with self.assertRaisesRegex(KvError, "predecessor"):
+            next(client.watch("k", None, index))
+        pinned = Client(channel, client.cluster_id, TIMEOUT)
+        self.assertEqual(next(pinned.watch("k", None, index)).keys[0].value, b"2")
 
     def test_a_write_for_another_cluster_is_rejected(self) -> None:
         with self.assertRaises(grpc.RpcError) as rejected:

@@ -58,7 +58,7 @@ pub struct QueryArgs<A: Application> {
 pub struct SubscribeArgs<A: Application> {
     #[command(flatten)]
     client: ClientArgs<A>,
-    /// Start after this position or log index instead of now. Only a position detects a restore or recovery
+    /// Start after this position or log index instead of now. A restored or recovered cluster needs a position
     #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
     after: Option<Position>,
 }

@@ -80,6 +80,7 @@ impl<A: Application> Client<A> {
     pub async fn write_indexed(&self, command: &CommandOf<A>) -> Result<(ResponseOf<A>, Index), ClientError> {
         let command = encode_command::<TypesOf<A>>(command)?;
         let (response, index) = write_merged(&self.merger, self, command).await?;
+        self.note_index(index);
         Ok((response.parse_result().map_err(ClientError::unreadable_response)?, index))
     }
 
@@ -135,7 +136,8 @@ impl<A: Application> Client<A> {
     /// Subscribes to the commands after the log index `after`. With `None`, it starts during this call.
     ///
     /// An index is valid in one cluster only. To resume in another process, store the [`cluster_id`](Connection::cluster_id)
-    /// with it, and use [`with_cluster_id`](Self::with_cluster_id).
+    /// with it, and use [`with_cluster_id`](Self::with_cluster_id). Without that, a restored or recovered cluster refuses an index
+    /// below the first that this client has returned.
     ///
     /// # Errors
     ///
@@ -231,6 +233,7 @@ impl Connection {
         async move {
             let (plan, path) = (self.plan(target, Safety::Read), path("Query"));
             let response: QueryResponse = self.unary(plan, &path, Request::new(request)).await?;
+            self.note_index(response.index);
             Ok((response.output.unwrap_or_default(), response.index))
         }
         .boxed()

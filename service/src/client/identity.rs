@@ -1,27 +1,39 @@
 //! Which cluster a client talks to.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use openconsensus::ClusterId;
+use openconsensus::{ClusterId, Index, Term};
 use openconsensus_network_grpc::cluster::{ClusterPin, format_id, id_in};
 use tokio::time::{Instant, timeout_at};
 
-use super::call::Target;
+use super::call::{Safety, Target};
 use super::routing::{Need, Outcome};
-use super::{ClientError, Connection};
+use super::{Admin, ClientError, Connection};
 use crate::address::for_clients;
 
 /// How long the endpoint check waits after the first response, in addition to that response's latency.
 const GRACE: Duration = Duration::from_millis(250);
 
+/// A restored or recovered cluster starts at a term of at least the Unix time in seconds. Elections never get this far.
+const RESTORED_TERM_MIN: Term = 1_000_000_000;
+
 /// Shared by the clones of a client.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Identity {
     pin: ClusterPin,
     is_explicit: bool,
     is_checked: AtomicBool,
+    /// The lowest log index that the client has returned to its caller.
+    first_index: AtomicU64,
+}
+
+impl Default for Identity {
+    fn default() -> Self {
+        let (pin, is_explicit, is_checked) = Default::default();
+        Self { pin, is_explicit, is_checked, first_index: Index::MAX.into() }
+    }
 }
 
 impl Identity {
@@ -42,13 +54,42 @@ impl Connection {
     /// `Refused`: create a new client.
     #[must_use]
     pub fn with_cluster_id(&self, id: ClusterId) -> Self {
-        let identity = Identity { pin: ClusterPin::new(id), is_explicit: true, is_checked: true.into() };
+        let identity = Identity {
+            pin: ClusterPin::new(id),
+            is_explicit: true,
+            is_checked: true.into(),
+            ..Identity::default()
+        };
         Self::with_identity(self.profile, self.endpoints().to_vec(), self.options.clone(), identity)
     }
 
     /// The cluster id, once it is known.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.identity.pin.id()
+    }
+
+    /// Notes that the caller gets `index` from this client's cluster.
+    pub(super) fn note_index(&self, index: Index) {
+        if index < self.identity.first_index.load(Ordering::Relaxed) {
+            self.identity.first_index.fetch_min(index, Ordering::Relaxed);
+        }
+    }
+
+    /// Fails if `index` may be from the cluster that this one has replaced. Both use the indexes after the backup, for different entries.
+    pub(super) async fn check_index(&self, index: Index) -> Result<(), ClientError> {
+        let Identity { is_explicit, first_index, .. } = &*self.identity;
+        if index == 0 || *is_explicit || first_index.load(Ordering::Relaxed) <= index {
+            return Ok(());
+        }
+        let response = Admin::from(self.clone()).status_at(self.plan(Target::Any, Safety::Read)).await?;
+        if response.status.is_some_and(|status| status.term < RESTORED_TERM_MIN) {
+            self.note_index(index);
+            return Ok(());
+        }
+        Err(ClientError::Refused(format!(
+            "this cluster was restored or recovered, so the index {index} may be from its predecessor, and changes would be skipped: \
+             read the state and continue from there, or name the index's cluster, as in --after {index}@CLUSTER_ID or `with_cluster_id`"
+        )))
     }
 
     /// Checks that the endpoints belong to one cluster. Calls to a single node skip this check.

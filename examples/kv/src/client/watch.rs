@@ -21,7 +21,8 @@ impl Client {
     /// [`next`](Watcher::next).
     ///
     /// An index is valid in one cluster only. To resume in another process, store [`cluster_id`](Connection::cluster_id) with
-    /// it, and use [`with_cluster_id`](Self::with_cluster_id).
+    /// it, and use [`with_cluster_id`](Self::with_cluster_id). Without that, a restored or recovered cluster refuses an index
+    /// below the first that this client has returned.
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
         let request = WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), after };
         let client = self.clone();

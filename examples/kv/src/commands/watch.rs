@@ -21,18 +21,18 @@ pub struct WatchArgs {
     key: Option<String>,
     #[command(flatten)]
     range: RangeArgs,
-    /// Start after this position or log index instead of now. Nodes retain 32 MiB of changes
+    /// Start after this position or log index instead of now. A restored or recovered cluster needs a position. Nodes retain 32 MiB of changes
     #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
     after: Option<Position>,
-    /// Print positions as INDEX@CLUSTER_ID, so that resuming with --after fails after a restore or recovery
-    #[arg(long)]
+    /// Print positions, which is the default
+    #[arg(long, hide = true)]
     positions: bool,
     /// Print a JSON object for each change
     #[arg(long)]
     json: bool,
 }
 
-/// Prints each change until interrupted: the log index, the key, and the new value unless the key was deleted.
+/// Prints each change until interrupted: its position, the key, and the new value unless the key was deleted.
 ///
 /// # Errors
 ///
@@ -47,20 +47,14 @@ pub async fn watch(args: WatchArgs) -> Result<Exit> {
     let mut watcher = client.watch(&start, end.as_deref(), args.after.map(|position| position.index));
     loop {
         let entry = watcher.next().await?;
-        let position = if args.positions {
-            Position::of(entry.index, &client).to_string()
-        } else {
-            entry.index.to_string()
-        };
+        let position = Position::of(entry.index, &client).to_string();
         let mut out = io::stdout().lock();
         for ChangedKey { key, value } in entry.keys {
             let written = if args.json {
                 let mut change = json_value(value.as_deref());
                 change["entry"] = entry.index.into();
                 change["key"] = key.into();
-                if args.positions {
-                    change["position"] = position.as_str().into();
-                }
+                change["position"] = position.as_str().into();
                 writeln!(out, "{change}")
             } else {
                 let value = value.map_or_else(String::new, |value| format!("\t{}", escape(&value)));

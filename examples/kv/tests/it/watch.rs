@@ -31,8 +31,8 @@ impl Watcher {
     #[track_caller]
     fn change(&mut self, entry: &mut u64) -> String {
         let line = self.next();
-        let (index, change) = line.split_once('\t').unwrap();
-        let index: u64 = index.parse().unwrap();
+        let (position, change) = line.split_once('\t').unwrap();
+        let index: u64 = position.split_once('@').unwrap().0.parse().unwrap();
         assert!(*entry < index, "{line} is not after entry {entry}");
         *entry = index;
         change.to_owned()
@@ -77,7 +77,11 @@ fn watch_prints_only_actual_changes_of_its_key() {
     cluster.kv(&["put", "k", "last"]).ok();
     assert_eq!(watcher.change(&mut entry), "k\tlast");
     let line: serde_json::Value = serde_json::from_str(&json.next()).unwrap();
-    assert_eq!(line, serde_json::json!({ "entry": entry, "key": "k", "value": "last" }));
+    let position = line["position"].as_str().filter(|position| position.starts_with(&format!("{entry}@")));
+    assert_eq!(
+        line,
+        serde_json::json!({ "entry": entry, "position": position.unwrap(), "key": "k", "value": "last" })
+    );
 }
 
 /// A node keeps only the changes since its last start. A watch from an earlier position must fail, not skip changes.
@@ -98,7 +102,7 @@ fn a_watch_and_its_positions_fail_after_a_restore() {
     cluster.kv(&["backup", &backup]).ok();
     cluster.kv(&["put", "k", "1"]).ok();
     cluster.kv(&["put", "k", "2"]).ok();
-    let line = Watcher::start(&cluster, &["k", "--after", "0", "--positions"]).next();
+    let line = Watcher::start(&cluster, &["k", "--after", "0"]).next();
     let position = line.strip_suffix("\tk\t1").unwrap();
     assert_eq!(Watcher::start(&cluster, &["k", "--after", position]).change(&mut 0), "k\t2");
     let mut watcher = Watcher::start(&cluster, &["k", "--after", "0"]);
@@ -113,6 +117,16 @@ fn a_watch_and_its_positions_fail_after_a_restore() {
     node.kv(&["watch", "k", "--after", position]).fails(5, "wrong cluster");
     node.kv(&["watch", "k", "--after", "1000"]).fails(5, "beyond the last committed entry");
     node.kv(&["watch", "k", "--after", "3@abc"]).fails(2, "32 hexadecimal digits");
+
+    // The new cluster reuses the index.
+    for value in ["3", "4", "5"] {
+        node.kv(&["put", "k", value]).ok();
+    }
+    let (index, _) = position.split_once('@').unwrap();
+    node.kv(&["watch", "k", "--after", index]).fails(5, "may be from its predecessor");
+    let status = node.kv(&["status"]).ok();
+    let id = status.lines().find_map(|line| line.strip_prefix("cluster id: ")).unwrap();
+    assert_eq!(Watcher::start(&cluster, &["k", "--after", &format!("{index}@{id}")]).change(&mut 0), "k\t3");
 }
 
 #[test]

@@ -10,7 +10,8 @@ use openconsensus_service::{Freshness, Gap, SubscribeError, Subscription};
 use tokio::time::timeout;
 
 use super::{Store, builders, client, single};
-use crate::common::{Counters, INTERVAL, TIMEOUT, add, addresses, builder};
+use crate::common::{Cluster, Counters, INTERVAL, TIMEOUT, add, addresses, builder};
+use crate::repair::{run, text};
 
 #[track_caller]
 fn gap(result: Result<impl Debug, SubscribeError>) -> Gap {
@@ -169,5 +170,35 @@ async fn another_cluster_at_the_same_address_is_a_gap() {
     let client = client.with_cluster_id(cluster);
     assert_eq!(client.query(&"a".into()).await, Ok(1));
     assert!(matches!(gap(client.subscribe(1000).await), Gap::Ahead { after: 1000, .. }));
+    new.shutdown().await;
+}
+
+#[tokio::test]
+async fn restored_cluster_refuses_an_index_that_may_be_of_its_predecessor() {
+    let (dir, old) = (tempfile::tempdir().unwrap(), Cluster::start(1, |builder| builder).await);
+    let (address, query) = (old.addresses[0].clone(), "a".to_owned());
+    let [backup, restored] = ["backup", "restored"].map(|name| dir.path().join(name));
+    let new_client = || client::<Counters>([address.as_str()]);
+    let (_, stored) = new_client().write_indexed(&add("a", 1)).await.unwrap();
+    new_client().subscribe(stored).await.unwrap();
+    run(&["backup", text(&backup), "--cluster", "test", "--endpoints", &address]).await.unwrap();
+    old.shutdown().await;
+    run(&["restore", text(&backup), "--id", "1", "--address", &address, "--data-dir", text(&restored)])
+        .await
+        .unwrap();
+    let new = builder(&restored, &address).id(1).start().await.unwrap();
+
+    let client = new_client();
+    client.write(&add("a", 1)).await.unwrap();
+    let (_, index) = client.query_indexed(&query, Freshness::Latest).await.unwrap();
+    client.write(&add("a", 1)).await.unwrap();
+    assert_eq!(next_response(&mut client.subscribe(index).await.unwrap()).await, 3);
+    let pinned = new_client().with_cluster_id(client.cluster_id().unwrap());
+    assert_eq!(next_response(&mut pinned.subscribe(index).await.unwrap()).await, 3);
+    // That it has already talked to the cluster says nothing about the index.
+    let other = new_client();
+    other.query(&query).await.unwrap();
+    let error = other.subscribe(index).await.unwrap_err();
+    assert!(error.to_string().contains("may be from its predecessor"), "{error}");
     new.shutdown().await;
 }
