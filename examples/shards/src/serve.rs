@@ -78,9 +78,9 @@ pub struct ServeArgs {
     /// hosts; it also scales the time until a host is down or a replica is stalled. Use the same value on all hosts.
     #[arg(long, default_value_t = 500, value_name = "MS", value_parser = clap::value_parser!(u64).range(100..=10_000))]
     election_timeout_ms: u64,
-    /// Maximum clock drift between hosts, in parts per million. Lease reads are linearizable only within this bound.
-    /// 0 disables leases: a quorum confirms every read
-    #[arg(long, default_value_t = 1000, value_name = "PPM")]
+    /// Enable lease reads, with this maximum clock drift between hosts in parts per million. They are linearizable only within this
+    /// bound, which a suspended virtual machine exceeds. With 0, a quorum confirms every read
+    #[arg(long, default_value_t = 0, value_name = "PPM")]
     lease_drift_ppm: u64,
     /// Size of the database's page cache
     #[arg(long, default_value_t = CACHE_MIB, value_name = "MIB")]
@@ -286,6 +286,7 @@ mod tests {
         ] {
             let config = config(flags).unwrap();
             assert_eq!((config.election_timeout_ms, config.tuning.write_stall_timeout_ms), (election, stall));
+            assert_eq!(config.lease_clock_drift_ppm_max, None, "reads depend on no clock by default");
             config.validate().unwrap();
         }
         assert!(config("--election-timeout-ms 99").is_err());

@@ -38,8 +38,9 @@ const SPECIFIC_FAULT_PERIOD: usize = 4;
 /// The number of replicas of a healthy region.
 const REPLICAS: usize = 3;
 
-/// Small regions, so that there are many. Hosts are declared dead after 3 s, which some faults outlast.
-const SETTINGS: [&str; 4] = ["--region-mib", "1", "--gone-after", "3"];
+/// Small regions, so that there are many. Hosts are declared dead after 3 s, which some faults outlast. Lease reads are on,
+/// because they have more ways to fail.
+const SETTINGS: [&str; 6] = ["--region-mib", "1", "--gone-after", "3", "--lease-drift-ppm", "1000"];
 
 /// The hosts, and the workloads that run concurrently with the key-value clients.
 #[derive(Debug)]
