@@ -206,7 +206,7 @@ impl Decoder {
         if let Some(last_key) = &self.last_key
             && key <= *last_key
         {
-            return Err(corrupt(format!("the key {key:?} follows {last_key:?}")));
+            return Err(corrupt("its keys are out of order".into()));
         }
         self.checksum.add(&key, &value);
         self.last_key = Some(key.clone());

@@ -6,6 +6,7 @@
 mod compare;
 pub(crate) mod host;
 mod quiesce;
+mod redacted;
 pub(crate) mod signal;
 mod snapshot;
 mod transfer;
@@ -17,6 +18,7 @@ use crate::types::{Condition, Index, Introduction, LogId, MembershipChange, Reci
 
 pub use compare::{Compare, DigestStatus};
 pub use quiesce::Rest;
+pub(crate) use redacted::Redacted;
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
 pub use transfer::{TransferAnswer, TransferRefusal};
 pub use write::WriteAnswer;

@@ -189,7 +189,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         Failure::Locked(locked)
                         | Failure::Refused(Refused::Transaction(Refusal::Locked(locked))),
                     ) => {
-                        last = format!("the key {} is locked", locked.key.escape_ascii());
+                        last = format!("a key of {region} is locked by transaction {}", locked.start);
                         if self.resolve_lock(&locked, resolved == Some(locked.start)).await {
                             resolved = Some(locked.start);
                             continue;
@@ -330,8 +330,9 @@ fn rejection_error(refused: Refused) -> Error {
     }
 }
 
+/// It names only the variant: a reply has the user's data, and hosts log this error.
 fn unexpected(reply: &Reply) -> Error {
-    Error::Unavailable(format!("unexpected response: {reply:?}"))
+    Error::Unavailable(format!("unexpected response: {:?}", std::mem::discriminant(reply)))
 }
 
 impl<R, T> Clone for Client<R, T> {

@@ -8,9 +8,9 @@ use hyper::StatusCode;
 use openconsensus::TokioRuntime;
 use openconsensus_service::http::{Latest, Pages, Reply, reply, text};
 
-use crate::cli::status;
 use crate::client::Client;
 use crate::grpc::Grpc;
+use crate::status::Status;
 
 /// How long the page retries the directory. Well below the timeout of its HTTP connection, so that the browser gets the cause.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,10 @@ impl Dashboard {
     }
 
     async fn data(&self) -> Result<String, Failure> {
-        let fetch = async { serde_json::to_string(&status(&self.client).await?).map_err(Failure::negative) };
+        let fetch = async {
+            serde_json::to_string(&Status::without_keys(&self.client.overview().await?))
+                .map_err(Failure::negative)
+        };
         let data = tokio::time::timeout(RESPONSE_TIMEOUT, self.latest.or(fetch)).await;
         data.map_err(|_| {
             Failure::negative("the directory does not respond; check that a quorum of its hosts is up")

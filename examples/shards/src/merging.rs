@@ -44,7 +44,7 @@ pub(crate) async fn merge<R: AsyncRuntime, T: Transport>(
     for host in hosts {
         let contents = match client.transport().ask(host, Request::Close(right)).await {
             Ok(Reply::Closed(contents)) => contents,
-            Ok(reply) => return Err(format!("unexpected response: {reply:?}")),
+            Ok(_) => return Err(format!("{host} has sent an unexpected response")),
             Err(failure) => {
                 last_error = failure.to_string();
                 continue;

@@ -79,6 +79,7 @@ fn all_voters(nodes: BTreeMap<u64, String>) -> MembershipChange<Shard> {
     MembershipChange::Set { voters: nodes.keys().copied().collect(), nodes }
 }
 
+/// Without the key of a split, which is the user's data.
 impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let host = |replica: &u64| replica % HOSTS_MAX;

@@ -165,7 +165,7 @@ pub enum Failure {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// A transaction's lock blocks the read.
-    #[error("the key {} is locked", .0.key.escape_ascii())]
+    #[error("a key is locked by transaction {}", .0.start)]
     Locked(Locked),
     /// The request may have been applied, or may still be.
     #[error("outcome unknown")]

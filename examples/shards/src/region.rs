@@ -85,11 +85,12 @@ impl fmt::Debug for Region {
     }
 }
 
+/// Without its boundaries, which are the user's keys: hosts log this.
 impl fmt::Display for Region {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { id, start, end, version, .. } = self;
+        let Self { id, version, .. } = self;
         let closed = if self.is_closed { ", closed" } else { "" };
-        write!(f, "region {id} [{}, {}) v{version}{closed}", start.escape_ascii(), end.escape_ascii())
+        write!(f, "region {id} v{version}{closed}")
     }
 }
 

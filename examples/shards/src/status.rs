@@ -101,7 +101,7 @@ impl fmt::Display for RegionState {
 }
 
 impl Region {
-    fn of(overview: &Overview, placed: &Placed) -> Self {
+    fn of(overview: &Overview, placed: &Placed, show_key: fn(&[u8]) -> String) -> Self {
         let (id, condition) = (placed.region.id, overview.map.conditions.get(&placed.region.id));
         let is_up =
             |host: &u64| overview.hosts.get(host).is_none_or(|health| health.state != HostState::Down);
@@ -119,8 +119,8 @@ impl Region {
         };
         Self {
             id,
-            start: escape(&placed.region.start).to_string(),
-            end: escape(&placed.region.end).to_string(),
+            start: show_key(&placed.region.start),
+            end: show_key(&placed.region.end),
             bytes: condition.map_or(0, |condition| condition.bytes),
             leader,
             hosts: hosts_of(placed.replicas.keys()),
@@ -152,11 +152,21 @@ fn hosts_of<'a>(replicas: impl Iterator<Item = &'a u64>) -> Vec<u64> {
 
 impl Status {
     pub(crate) fn of(overview: &Overview) -> Self {
+        Self::new(overview, escape)
+    }
+
+    /// For viewers who are not authenticated. The boundaries of regions are the user's keys.
+    pub(crate) fn without_keys(overview: &Overview) -> Self {
+        Self::new(overview, |key| if key.is_empty() { "" } else { "…" }.into())
+    }
+
+    fn new(overview: &Overview, show_key: fn(&[u8]) -> String) -> Self {
         let map = &overview.map;
         let health = |host: &u64| overview.hosts.get(host).copied().unwrap_or_default();
         let regions: Vec<_> =
-            map.directory.map().into_values().map(|placed| Region::of(overview, placed)).collect();
-        let directory = map.directory.regions.get(&DIRECTORY).map(|placed| Region::of(overview, placed));
+            map.directory.map().into_values().map(|placed| Region::of(overview, placed, show_key)).collect();
+        let directory =
+            map.directory.regions.get(&DIRECTORY).map(|placed| Region::of(overview, placed, show_key));
         let all = || directory.iter().chain(&regions);
         let hosts = map.directory.hosts.iter().map(|(id, info)| {
             let here = || all().filter(|region| region.hosts.contains(id));
@@ -183,7 +193,7 @@ impl Status {
         });
         let hosts: Vec<Host> = hosts.collect();
         let sick = hosts.iter().flat_map(|host| host.problems.iter().map(|problem| problem.warning(host.id)));
-        let unlisted: Vec<_> = map.directory.gaps().iter().map(|key| escape(key).to_string()).collect();
+        let unlisted: Vec<_> = map.directory.gaps().iter().map(|key| show_key(key)).collect();
         let mut degraded: Vec<_> = all().filter(|region| region.is_degraded()).collect();
         degraded.sort_by_key(|region| (region.state, region.healthy_voters));
         let gaps =

@@ -87,6 +87,14 @@ impl Database {
 pub(crate) fn connect(path: &Path, setup: &str) -> Result<Connection> {
     // In an older SQLite, a checkpoint that races with another connection can corrupt the database.
     anyhow::ensure!(3_051_003 <= rusqlite::version_number(), "SQLite 3.51.3 or later is required");
+    // SQLite would follow the umask. It gives the WAL and the journal the mode of this file.
+    let mut options = fs::File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    match options.write(true).create_new(true).open(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
+        created => drop(created),
+    }
     let connection = Connection::open(path)?;
     connection.execute_batch(setup)?;
     Ok(connection)

@@ -25,13 +25,27 @@ const SHOWN_CHARS_MAX: usize = 200;
 /// Fails unless both values serialize the same variants, fields and scalars. The order within maps and sequences is ignored, because
 /// hash sets serialize as sequences. Each command passes through here, so equal [digests](Digest) count as proof.
 pub(super) fn check<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<(), CodecError> {
-    // Untagged variants of the same shape serialize alike. `Debug` tells them apart, and equates the variants of a `Cow`.
-    let is_same_variant =
-        discriminant(original) == discriminant(decoded) || shown(original) == shown(decoded);
-    if is_same_variant && (have_one_digest(original, decoded)? || sort_alike(original, decoded)?) {
+    if are_equivalent(original, decoded)? {
         return Ok(());
     }
     Err(CodecError(format!("`{}` is read back as `{}`", shown(original), shown(decoded))))
+}
+
+/// As [`check`]. The error shows no value, because it goes to the log and not to the caller.
+#[cfg(any(feature = "msgpack", feature = "postcard"))]
+pub(super) fn check_response<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<(), CodecError> {
+    if are_equivalent(original, decoded)? {
+        return Ok(());
+    }
+    Err(CodecError(format!("a `{}` is read back as another value", type_name::<T>())))
+}
+
+#[inline]
+fn are_equivalent<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<bool, CodecError> {
+    // Untagged variants of the same shape serialize alike. `Debug` tells them apart, and equates the variants of a `Cow`.
+    let is_same_variant =
+        discriminant(original) == discriminant(decoded) || shown(original) == shown(decoded);
+    Ok(is_same_variant && (have_one_digest(original, decoded)? || sort_alike(original, decoded)?))
 }
 
 /// The exact form of the comparison in [`check`].

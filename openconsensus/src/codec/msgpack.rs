@@ -101,7 +101,7 @@ where
     }
 
     fn verify_response(original: &C::Response, bytes: &[u8]) -> Result<(), CodecError> {
-        equivalence::check(original, &STRICT.decode(bytes)?)
+        equivalence::check_response(original, &STRICT.decode(bytes)?)
     }
 
     fn encode_node_id(id: &C::NodeId, out: &mut Vec<u8>) -> Result<(), CodecError> {

@@ -174,11 +174,21 @@ pub(super) fn read<T: DeserializeOwned>(
         let is_wide = error.to_string().contains("128 is not supported");
         let advice =
             if is_wide { " under `tag`, `untagged` or `flatten`: serde cannot buffer it" } else { "" };
-        CodecError(format!("{error}{advice}"))
+        CodecError(format!("{}{advice}", without_value(&error.to_string())))
     })?;
     match bool::deserialize(&mut deserializer) {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
         Ok(_) | Err(_) => Err(CodecError("bytes are left over after the value".into())),
+    }
+}
+
+/// serde quotes an unexpected value, as in `invalid type: string "a", expected u64`. That is the user's data, and nodes log the error.
+fn without_value(error: &str) -> String {
+    let quoting = ["invalid type: ", "invalid value: "].iter().find_map(|start| error.find(start));
+    let value = quoting.and_then(|start| Some(start + error[start..].find(['"', '`'])?));
+    match (value, error.rfind(", expected ")) {
+        (Some(start), Some(end)) if start < end => format!("{}{}", error[..start].trim_end(), &error[end..]),
+        _ => error.to_owned(),
     }
 }
 

@@ -1,7 +1,5 @@
 //! `PostcardCodec`: the compact positional codec.
 
-use std::fmt::Debug;
-
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -68,9 +66,13 @@ fn explain(error: postcard::Error) -> CodecError {
 }
 
 /// Decodes the encoding of `original`, and checks that the value is the same.
-fn read_back<T: Serialize + DeserializeOwned + Debug>(original: &T, bytes: &[u8]) -> Result<T, CodecError> {
+fn read_back<T: DeserializeOwned>(
+    original: &T,
+    bytes: &[u8],
+    check: impl FnOnce(&T, &T) -> Result<(), CodecError>,
+) -> Result<T, CodecError> {
     PostcardCodec::decode(bytes)
-        .and_then(|decoded| equivalence::check(original, &decoded).map(|()| decoded))
+        .and_then(|decoded| check(original, &decoded).map(|()| decoded))
         .map_err(|error| {
             CodecError(format!(
                 "{error}; postcard stores no names, so `skip_serializing_if` and skipped variants also shift what follows them: \
@@ -98,7 +100,7 @@ where
     }
 
     fn read_back_command(original: &C::Command, bytes: Bytes) -> Result<C::Command, CodecError> {
-        read_back(original, &bytes)
+        read_back(original, &bytes, equivalence::check)
     }
 
     fn encode_membership(membership: &Membership<C>, out: &mut Vec<u8>) -> Result<(), CodecError> {
@@ -118,7 +120,7 @@ where
     }
 
     fn verify_response(original: &C::Response, bytes: &[u8]) -> Result<(), CodecError> {
-        read_back(original, bytes).map(drop)
+        read_back(original, bytes, equivalence::check_response).map(drop)
     }
 
     fn encode_node_id(id: &C::NodeId, out: &mut Vec<u8>) -> Result<(), CodecError> {

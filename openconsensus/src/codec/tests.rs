@@ -174,6 +174,16 @@ fn truncated_or_extended_bytes_are_rejected_and_mutated_ones_never_panic() {
 }
 
 #[test]
+fn errors_that_nodes_log_show_no_value() {
+    let mut bytes = Vec::new();
+    MessagePackCodec::encode(&"secret\", expected more", &mut bytes).unwrap();
+    let error = MessagePackCodec::decode::<()>(&bytes).unwrap_err();
+    assert_eq!(error.0, "invalid type: string, expected unit");
+    let error = equivalence::check_response(&"secret", &"other").unwrap_err();
+    assert_eq!(error.0, "a `&str` is read back as another value");
+}
+
+#[test]
 fn messagepack_rejects_endless_nesting_and_invented_lengths() {
     assert!(MessagePackCodec::decode::<Value>(&[0x91; 1_000_000]).is_err());
     assert!(MessagePackCodec::decode::<Shape>(&b"\x81\xa8Optional".repeat(100_000)).is_err());

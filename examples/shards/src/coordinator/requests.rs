@@ -55,7 +55,13 @@ impl Requests {
                 Err(_) if has_gap(directory) => return true,
                 Err(reason) => reason,
             };
-            tracing::warn!("giving up the request {change:?}: {reason}");
+            match change {
+                // Its key is the user's data.
+                Change::Split(_) => tracing::warn!("giving up the request for a split: {reason}"),
+                Change::Merge { .. } | Change::Lead { .. } | Change::Move { .. } => {
+                    tracing::warn!("giving up the request {change:?}: {reason}");
+                }
+            }
             false
         });
     }

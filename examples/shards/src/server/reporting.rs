@@ -287,12 +287,12 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         };
         let server = self.clone();
         runtime.spawn(async move {
-            tracing::info!(group, ?order, "executing an order");
+            tracing::info!(group, %order, "executing an order");
             let Inner { client, replicas, .. } = &*server.inner;
             match order.execute(&raft, (group, members_at), replicas.store(), client).await {
                 Ok(()) => server.trigger_report(),
                 // The directory repeats the order in its next response if it still applies.
-                Err(reason) => tracing::info!(group, ?order, reason, "the order was not executed"),
+                Err(reason) => tracing::info!(group, %order, reason, "the order was not executed"),
             }
             if let Some(led) = lock(&server.inner.led).get_mut(&group) {
                 led.has_order = false;

@@ -42,3 +42,29 @@ async fn dashboard_shows_hosts_and_regions() {
     assert!(status.ends_with("200 OK") && page.contains("store.json"), "{status}");
     assert!(get(address, "/elsewhere").0.contains("404"));
 }
+
+#[tokio::test]
+async fn neither_the_pages_nor_the_log_show_a_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let serve = "serve 1 --listen 127.0.0.1:0 --metrics 127.0.0.1:0 --dashboard 127.0.0.1:0 --data-dir data";
+    let host = Host::spawn(Command::new(SHARDS).current_dir(&dir).args(serve.split(' ')));
+    let run = |line: &str| {
+        let output =
+            Command::new(SHARDS).args(line.split(' ')).env("SHARDS_HOSTS", host.address()).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    run("txn a=1 secret=2");
+    let store = eventually("the split", || {
+        run("split secret");
+        let (_, body) = get(&host.nth_address(2), "/store.json");
+        let store: Value = serde_json::from_str(&body).unwrap_or_default();
+        if store["regions"][1].is_object() { Ok(body) } else { Err(body) }
+    })
+    .await;
+    assert!(run("regions").contains("secret"));
+    let [metrics, health] = ["/metrics", "/health"].map(|path| get(&host.nth_address(1), path).1);
+    for text in [store, metrics, health, host.stderr()] {
+        // `Debug` prints a key as a list of numbers.
+        assert!(!text.contains("secret") && !text.contains("115, 101, 99"), "{text}");
+    }
+}

@@ -51,6 +51,30 @@ fn run(command: &mut Command) -> Child {
     node
 }
 
+#[cfg(unix)]
+#[test]
+fn files_are_private_whatever_the_umask() {
+    let (dir, address) = (TempDir::new().unwrap(), free_addresses(1).unwrap()[0].to_string());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"umask 0; exec "$0" "$@""#, env!("CARGO_BIN_EXE_sqlite-cluster"), "1", &address]);
+    let _node = run(shell.arg(dir.path()));
+    let files: Vec<_> = dir.path().read_dir().unwrap().map(Result::unwrap).collect();
+    assert!(files.iter().any(|file| file.file_name() == "state.db-wal"), "{files:?}");
+    for file in files {
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o77, 0, "{file:?}");
+    }
+}
+
+#[test]
+fn a_node_listens_only_on_loopback_by_default() {
+    let dir = TempDir::new().unwrap();
+    let output = command(1, "0.0.0.0:0", dir.path()).output().unwrap();
+    assert!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--insecure"),
+        "{output:?}"
+    );
+}
+
 /// Follows the last chapter of the tutorial.
 #[test]
 fn an_imported_database_reaches_new_nodes_and_outlives_the_first() {

@@ -135,7 +135,7 @@ impl<C: TypeConfig> Requests<C> {
             | Input::BuildSnapshot { request }
             | Input::PurgeLog { request, .. }
             | Input::InstallSnapshot { request, .. } => *request = id,
-            other => panic!("{other:?} is not a request"),
+            _ => panic!("the input is not a request"),
         }
         input
     }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::engine::{Engine, Role};
 use crate::message::signal::Signal;
-use crate::message::{AppendResult, Body, Message, Rest};
+use crate::message::{AppendResult, Body, Message, Redacted, Rest};
 use crate::types::TypeConfig;
 
 use super::leader::Requester;
@@ -18,7 +18,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         if !message.is_possible(self.term) {
-            return self.reject_impossible(now, from, message.recipient, &message);
+            return self.reject_impossible(now, from, message.recipient, &Redacted(&message));
         }
         match message.body {
             Body::IdentityRequest { .. } | Body::IdentityResponse { .. } => {
@@ -33,7 +33,7 @@ impl<C: TypeConfig> Engine<C> {
             return self.on_missed_entry(now, from, missed);
         }
         if self.contradicts_role(from, &message) {
-            return self.reject_impossible(now, from, message.recipient, &message);
+            return self.reject_impossible(now, from, message.recipient, &Redacted(&message));
         }
         let signal = Signal::of(&message.body);
         match signal {

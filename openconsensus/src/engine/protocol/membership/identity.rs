@@ -152,6 +152,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Drops a message that no correct member of this cluster could have sent, and reports that to the operator.
+    /// The log shows `message`, so it must print no command.
     pub(in crate::engine::protocol) fn reject_impossible(
         &mut self,
         now: Instant,
