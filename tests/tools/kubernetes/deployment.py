@@ -83,8 +83,8 @@ class Deployment:
 
     def use_manifest(self, text: str) -> None:
         (self.directory / "kubernetes.yaml").write_text(text)
-        last = "- --expose-monitoring"
-        self.edit_manifest(last, "\n            - ".join([last, *FLAGS]))
+        metrics = "- --metrics=0.0.0.0:9000"
+        self.edit_manifest(metrics, "\n            - ".join([metrics, *FLAGS]))
 
     def edit_manifest(self, old: str, new: str) -> None:
         file = self.directory / "kubernetes.yaml"
