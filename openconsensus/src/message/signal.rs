@@ -302,7 +302,7 @@ mod tests {
         let (last, kind, answer) = (LogId::new(1, 2), VoteKind::Pre, TransferAnswer::Begun { target: 3 });
         let error = Box::new(ChangeMembershipError::Empty);
         let who = Introduction { store: StoreId::NONE, cluster: ClusterId::NONE, is_founding: false };
-        let rows: [(Signal<U64>, Body<U64>); 17] = [
+        let rows: [(Signal<U64>, Body<U64>); 18] = [
             (
                 Signal::SpeedRequest { needs_fixed_time: true },
                 Body::ReadResponse { read: 0xFFFF_FFFF_FFFF_FFFE, index: 1 },

@@ -189,7 +189,7 @@ impl System {
         match Engine::new(config, recovered, node.now) {
             Ok(engine) => {
                 node.engine = engine;
-                node.engine.set_start_wait(node.now, std::time::Duration::ZERO);
+                node.engine.set_start_wait(node.now, Duration::ZERO);
             }
             // An engine may reject a disk that an injected fault has corrupted, which ends this path. It must accept
             // every other disk.

@@ -142,7 +142,7 @@ impl Node {
         let mut engine =
             Engine::new(config.clone(), recovered, start()).expect("the initial disks are valid");
         // The wait only delays, so the model has more behaviours without it.
-        engine.set_start_wait(start(), std::time::Duration::ZERO);
+        engine.set_start_wait(start(), Duration::ZERO);
         let disk = Arc::new(disk);
         Self {
             id,
