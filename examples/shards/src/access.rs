@@ -46,7 +46,8 @@ pub(crate) fn clients_may_query(query: &Query) -> bool {
         | Query::Join(_)
         | Query::Report(..)
         | Query::ProcessReport(..)
-        | Query::Heartbeat(..) => false,
+        | Query::Heartbeat(..)
+        | Query::Growth => false,
     }
 }
 

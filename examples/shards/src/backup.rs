@@ -123,9 +123,17 @@ fn protect_existing(path: &Path, own: Option<DeploymentId>) -> Result<()> {
     }
 }
 
+/// Names the deployment of a backup, if the file records it.
+fn origin(path: &Path) -> Result<String> {
+    let reader = File::open(path).and_then(file::Reader::new).map_err(in_file(path))?;
+    Ok(reader.deployment.map_or_else(String::new, |id| format!(" of deployment {id}")))
+}
+
 pub(crate) fn verify(file: &Path) -> Result<()> {
     let count = check(file)?;
-    write_line(format_args!("{} is intact and has {count} pairs", file.display()))
+    // A pipe cannot be read twice.
+    let origin = if file.is_file() { origin(file)? } else { String::new() };
+    write_line(format_args!("{} is intact and has {count} pairs{origin}", file.display()))
 }
 
 pub(crate) async fn restore(RestoreArgs { store, file, overwrite }: RestoreArgs) -> Result<()> {
@@ -153,5 +161,5 @@ pub(crate) async fn restore(RestoreArgs { store, file, overwrite }: RestoreArgs)
         exit,
         text: format!("{text}; the restore is incomplete: run it again with --overwrite"),
     })?;
-    write_line(format_args!("restored {count} pairs"))
+    write_line(format_args!("restored {count} pairs{}", origin(&file)?))
 }

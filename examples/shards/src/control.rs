@@ -131,6 +131,8 @@ pub(crate) enum Query {
     Heartbeat(Sender, Heartbeat),
     /// A `Health` with the faults of replicas.
     Diagnosis,
+    /// Asks any host whether the directory has had several voters.
+    Growth,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -158,6 +160,12 @@ pub(crate) enum Outcome {
     /// The response to a heartbeat.
     Accepted,
     Diagnosis(Box<Overview>, BTreeSet<(GroupId, u64)>, Faults),
+    Growth {
+        /// Its directory replica has applied a membership with several voters.
+        has_grown: bool,
+        /// The hosts at which it looks for the directory.
+        directory: Vec<String>,
+    },
 }
 
 /// The directory's view of a deployment.

@@ -89,25 +89,29 @@ pub(crate) async fn run(args: DemoArgs) -> Result<Exit> {
 }
 
 fn start(hosts: &mut Cluster, id: u64, args: &DemoArgs) -> Result<()> {
-    let first = hosts[1].address.clone();
+    let all = hosts.addresses()[..HOSTS].join(",");
+    serve(hosts, id, args, &["--join", &all])
+}
+
+fn serve(hosts: &mut Cluster, id: u64, args: &DemoArgs, flags: &[&str]) -> Result<()> {
     let host = hosts.get_mut(id)?;
     std::fs::create_dir_all(&host.data_dir)?;
     let (id_text, region_mib) = (id.to_string(), args.region_mib.to_string());
     let mut serve: Vec<OsString> =
         ["serve", &id_text, "--listen", &host.address, "--region-mib", &region_mib].map(Into::into).to_vec();
     serve.extend(["--data-dir".into(), host.data_dir.clone().into()]);
-    if 1 < id {
-        serve.extend(["--join".into(), first.into()]);
-    }
+    serve.extend(flags.iter().map(Into::into));
     Ok(host.start(&serve)?)
 }
 
 async fn run_scenario(args: &DemoArgs, hosts: &mut Cluster) -> Result<Exit> {
     let (started, mut report) = (Instant::now(), Report::default());
-    start(hosts, 1, args)?;
+    serve(hosts, 1, args, &[])?;
     let client = Grpc::default().client(hosts.addresses()[..HOSTS].to_vec()).with_timeout(TIMEOUT);
     until("the first host", async || Ok(client.get(b"").await.is_ok())).await?;
-    (2..=HOSTS as u64).try_for_each(|id| start(hosts, id, args))?;
+    // The deployment grows only once no host would bootstrap again.
+    hosts.get_mut(1)?.kill().await?;
+    (1..=HOSTS as u64).try_for_each(|id| start(hosts, id, args))?;
     until("all hosts to join", async || Ok(status(&client).await?.hosts.len() == HOSTS)).await?;
     log(started, format_args!("{HOSTS} hosts run, and one region has all keys"))?;
 

@@ -69,6 +69,9 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
         survivors.push(survivor);
     }
     let pieces = plan::pieces(&survivors).map_err(Failure::refused)?;
+    if let Some(source) = survivors.iter().find_map(|survivor| survivor.deployment) {
+        stderr::line(format!("the data is that of deployment {source}"));
+    }
     pieces.iter().for_each(stderr::line);
     if pieces.iter().any(|piece| piece.source.is_none()) && !args.accept_missing_ranges {
         return Err(Failure::refused(
@@ -82,9 +85,9 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
     new.finish()?;
     write_line(format_args!(
         "Created deployment {deployment}. Keep the old hosts stopped, start this one, and let empty hosts join it:\n  \
-         shards serve {HOST} --listen {} --data-dir {}",
-        args.address,
-        args.data_dir.display()
+         shards serve {HOST} --listen {address} --data-dir {} --join {address},HOST:PORT,...",
+        args.data_dir.display(),
+        address = args.address
     ))?;
     Ok(Exit::Done)
 }

@@ -53,7 +53,8 @@ pub struct ServeArgs {
     /// Data directory; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Hosts of the cluster to join. Without this flag, an empty host bootstraps a new cluster
+    /// Hosts of the cluster to join. Without this flag, an empty host bootstraps a new cluster, which grows only once that
+    /// host has restarted with it
     #[arg(long, value_name = "HOST:PORT,...", value_parser = |list: &str| parse_list(list, parse_port))]
     join: Vec<Vec<String>>,
     /// Reach peers through other addresses, such as tunnels or proxies
@@ -145,10 +146,9 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         kept_for: Duration::from_secs(args.retention),
         ..Goals::default()
     };
-    let directory = if args.join.is_empty() { vec![address.clone()] } else { args.join.concat() };
     let grpc = Grpc::new(tls.clone()).via(args.peer_via.iter().flatten().cloned().collect());
     let transport = (TokioRuntime, grpc);
-    let server = Server::start(host.clone(), info, replicas, transport, directory, goals);
+    let server = Server::start(host.clone(), info, replicas, transport, args.join.concat(), goals);
     let requests = service(server.clone(), tls.is_some() && !args.tls_clients_administer);
     let serving =
         port.serve(network.service(host.clone()), Some(crate::api::services(server.clone()).with(requests)));

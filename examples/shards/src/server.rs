@@ -62,6 +62,8 @@ pub struct Server<R, L, T> {
 struct Inner<R, L, T> {
     host: Host<Shard>,
     info: HostInfo,
+    /// Whether it was given no host to join, so that it would bootstrap after losing its disk.
+    founds_alone: bool,
     replicas: Replicas<L>,
     runtime: R,
     /// For requests to the directory and to other hosts.
@@ -94,7 +96,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// Starts serving on `host`, which must run on `replicas`. `directory` lists addresses of hosts that have a
-    /// directory replica or can redirect to one.
+    /// directory replica or can redirect to one. If it is empty, call [`begin`](Self::begin): the host is then the only one of its
+    /// deployment, and admits no other.
     pub fn start(
         host: Host<Shard>,
         info: HostInfo,
@@ -107,7 +110,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         // The stored hosts come first, because `directory` may name another deployment.
         let stored = replicas.store().read().and_then(|view| view.hosts()).unwrap_or_default();
         let client = Client::new(runtime.clone(), transport, stored);
-        client.learn_directory(directory);
+        let founds_alone = directory.is_empty();
+        client.learn_directory(if founds_alone { vec![info.address.clone()] } else { directory });
         let control = Control::new(replicas.store(), &runtime);
         let coordinator = Coordinator::new(replicas.directory(), goals);
         let (clocks, led) = (Mutex::default(), Mutex::default());
@@ -116,6 +120,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let inner = Inner {
             host,
             info,
+            founds_alone,
             replicas,
             runtime: runtime.clone(),
             client,

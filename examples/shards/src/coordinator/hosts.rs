@@ -199,9 +199,11 @@ impl Coordinator {
             return Ok(Outcome::Duplicate(other));
         }
         match query {
-            Query::Hello(_) | Query::ProcessReport(..) | Query::Incarnation | Query::Confirm(_) => {
-                Err(Failure::NotHere)
-            }
+            Query::Hello(_)
+            | Query::ProcessReport(..)
+            | Query::Incarnation
+            | Query::Confirm(_)
+            | Query::Growth => Err(Failure::NotHere),
             Query::Join(_) => Ok(Outcome::Joined(deployment)),
             Query::Report(sender, evidence, report) => {
                 {

@@ -2,14 +2,15 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, InitializeError, RoleName};
 
 use super::{FIRST_REGION, Inner, Server, lock};
 use crate::command::Command;
-use crate::directory::{DIRECTORY, replica_id};
-use crate::protocol::Transport;
+use crate::directory::{DIRECTORY, HOSTS_MAX, replica_id};
+use crate::protocol::{Failure, Transport};
 use crate::region::Region;
 use crate::replicas::Logs;
 
@@ -22,7 +23,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     ///
     /// # Errors
     ///
-    /// The storage failed, or the host is empty and an existing deployment has contacted it.
+    /// The storage failed, or the host is empty and an existing deployment has contacted it. Or it was given no host to join,
+    /// although its deployment has others.
     #[doc(alias("bootstrap"))]
     pub async fn begin(&self) -> Result<(), String> {
         self.bootstrap().await.map_err(|error| error.to_string())
@@ -34,8 +36,40 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         Ok(self.deployment().is_none() && view.replicas()?.is_empty() && view.hosts()?.is_empty())
     }
 
+    /// Rejects any other host while this one would bootstrap after losing its disk. If it then started before the others, nothing
+    /// would show it that the deployment exists.
+    pub(super) fn check_may_admit(&self, host: u64) -> Result<(), Failure> {
+        if self.inner.founds_alone && host != self.id() {
+            return Err(Failure::Unavailable(format!(
+                "the deployment cannot grow yet: {}",
+                self.needs_join()
+            )));
+        }
+        Ok(())
+    }
+
+    fn needs_join(&self) -> String {
+        format!(
+            "host {} runs without --join, so it would bootstrap a second deployment after losing its disk. Restart it on its data \
+             directory with the addresses of all hosts in --join",
+            self.id()
+        )
+    }
+
+    /// Whether the data of this host, which is not empty, shows that its deployment has had another.
+    fn has_other_hosts(&self) -> io::Result<bool> {
+        let Inner { host, replicas, .. } = &*self.inner;
+        let is_shared = host.nodes().into_iter().any(|(_, raft)| {
+            raft.metrics().latest().membership.membership.nodes().keys().any(|id| id % HOSTS_MAX != self.id())
+        });
+        let has_directory = replicas.store().read()?.replica(DIRECTORY)?.is_some();
+        let directory = replicas.directory();
+        let directory = directory.read().unwrap_or_else(PoisonError::into_inner);
+        Ok(is_shared || !has_directory || directory.hosts.keys().any(|id| *id != self.id()))
+    }
+
     async fn bootstrap(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
-        let Inner { control, host, info, replicas, .. } = &*self.inner;
+        let Inner { control, founds_alone, host, info, replicas, .. } = &*self.inner;
         let (id, store) = (replica_id(2, self.id()), replicas.store());
         if self.is_empty()? {
             if let Some((deployment, peer)) = &lock(&control.contact).claimed_by {
@@ -46,6 +80,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 )
                 .into());
             }
+        } else if *founds_alone && self.has_other_hosts()? {
+            return Err(format!("the deployment has other hosts, but {}", self.needs_join()).into());
         } else if store.read()?.replica(DIRECTORY)?.is_none_or(|replica| replica.id != id) {
             return Ok(());
         }

@@ -74,6 +74,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let Inner { control, runtime, .. } = &*self.inner;
         self.bind(control.identity_at_start.deployment);
         runtime.spawn(self.clone().track_peers());
+        runtime.spawn(self.clone().watch_for_growth());
         runtime.spawn(self.clone().probe_own_address());
         runtime.spawn(self.clone().watch_health());
         runtime.spawn(self.clone().send_heartbeats());
@@ -160,6 +161,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 return Ok(Outcome::Incarnation { host: self.id(), incarnation: self.process().incarnation });
             }
             Query::Confirm(wanted) => return Ok(Outcome::Confirmed(self.confirm(wanted).await)),
+            Query::Growth => return self.growth().map_err(unavailable),
             Query::ProcessReport(process, sender, evidence, report) => {
                 (Query::Report(sender, evidence, report), Some(process))
             }
@@ -179,6 +181,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             return Ok(Outcome::Hello { deployment: own, host: self.id(), address, peers });
         }
         let raft = self.directory()?;
+        if let Query::Join(sender) | Query::Report(sender, ..) = &query {
+            self.check_may_admit(sender.host)?;
+        }
         if matches!(query, Query::Diagnosis) {
             self.check_registered()?;
         }
@@ -224,6 +229,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     pub(super) async fn handle_report_without_id(&self, report: Report) -> Result<Reply, Failure> {
         let Inner { client, coordinator, info, runtime, .. } = &*self.inner;
         let raft = self.directory()?;
+        self.check_may_admit(report.host)?;
         coordinator.check_leader(&raft, runtime.now())?;
         if let Err(rejection) = coordinator.admit_without_id(&report) {
             // Over a custom transport without control requests, no host can send an id.
@@ -303,6 +309,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 | Outcome::Health(..)
                 | Outcome::Confirmed(_)
                 | Outcome::Accepted
+                | Outcome::Growth { .. }
                 | Outcome::Diagnosis(..) => return Err(Failure::Unknown),
             }
         }

@@ -134,6 +134,66 @@ fn idle_regions_survive_the_wipe_of_one_host_after_another() {
     scenario(|sim| sim.run(run(sim)));
 }
 
+/// The operator restarts the first host with `--join` only if a message says so. It then loses its disk in a power failure,
+/// and boots first with the command that it had.
+#[test]
+fn a_wiped_first_host_bootstraps_no_second_deployment() {
+    async fn run(sim: &Sim) {
+        let world = World::empty(sim, 3, Goals::default()).await;
+        world.restart(1, &[]).await.unwrap();
+        world.client_of(1).put(b"a", Some(b"kept".to_vec())).await.unwrap();
+        let deployment = world.running(1).await.deployment();
+        pass(&world, 15_000).await;
+        assert_eq!(world.client_of(1).overview().await.unwrap().hosts.len(), 1, "it has grown");
+        world.restart(1, &[]).await.unwrap();
+
+        world.restart(1, &[1, 2, 3]).await.unwrap();
+        until(&world, "three hosts", |now| now.hosts.len() == 3 && is_healthy(now)).await;
+        for host in 1..=3 {
+            let error = world.restart(host, &[]).await.unwrap_err();
+            assert!(error.contains("the addresses of all hosts in --join"), "{error}");
+            world.restart(host, &[1, 2, 3]).await.unwrap();
+        }
+        until(&world, "the restarts", is_healthy).await;
+
+        (2..=3).for_each(|host| world.hosts.kill(host));
+        world.wipe(1).await;
+        pass(&world, 5000).await;
+        assert_eq!(world.running(1).await.deployment(), None);
+        for host in 2..=3 {
+            world.hosts.start(host).await;
+        }
+        until(&world, "the wipe to show", |now| now.hosts[&1].state == HostState::Wiped).await;
+        until(&world, "the repair", is_healthy).await;
+        assert_eq!(world.running(1).await.deployment(), deployment);
+        assert_eq!(world.client_of(1).get(b"a").await.unwrap(), Some(b"kept".to_vec()));
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
+
+/// No leader calls a host that was drained, so only the host's own question shows that it is outdated.
+#[test]
+fn a_copy_of_the_first_host_from_before_the_deployment_grew_stops() {
+    async fn run(sim: &Sim) {
+        let world = World::empty(sim, 4, Goals::default()).await;
+        world.restart(1, &[]).await.unwrap();
+        world.client_of(1).put(b"a", Some(b"old".to_vec())).await.unwrap();
+        let roll_back = world.snapshot_disk(1);
+        world.restart(1, &[1, 2]).await.unwrap();
+        until(&world, "four hosts", |now| now.hosts.len() == 4 && is_healthy(now)).await;
+        world.client().put(b"a", Some(b"new".to_vec())).await.unwrap();
+        world.client().ask_directory(|| Request::Wish(Wish::Leave(1, true))).await.unwrap();
+        until(&world, "the drain", |now| is_healthy(now) && world.hosts.host(1).nodes().is_empty()).await;
+
+        roll_back().await;
+        let copy = world.running(1).await;
+        assert_ne!(world.client_of(1).get(b"a").await, Ok(Some(b"old".to_vec())));
+        assert!(copy.host().has_stopped());
+        assert_eq!(world.client_of(2).get(b"a").await, Ok(Some(b"new".to_vec())));
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
+
 #[test]
 fn a_host_that_missed_a_split_gets_the_replica() {
     async fn run(sim: &Sim) {

@@ -55,9 +55,19 @@ impl Site {
         host
     }
 
+    /// Starts host 1 on a new port, so that it admits others. It first bootstraps a deployment, unless `dir` exists.
+    fn first_host(&self, dir: &str) -> Host {
+        if !self.0.path().join(dir).exists() {
+            drop(self.serve(&format!("1 --data-dir {dir}"), None));
+        }
+        let address = free_addresses(1).unwrap()[0];
+        let line = format!("serve 1 --data-dir {dir} --listen {address} --join {address}");
+        Host::spawn(&mut self.command(&line))
+    }
+
     /// Starts or restarts three hosts in the directories `PREFIX1` to `PREFIX3`, and waits until all groups have three healthy voters.
     fn three_hosts(&self, prefix: &str) -> [Host; 3] {
-        let first = self.serve(&format!("1 --data-dir {prefix}1"), None);
+        let first = self.first_host(&format!("{prefix}1"));
         let [second, third] =
             [2, 3].map(|id| self.serve(&format!("{id} --data-dir {prefix}{id}"), Some(&first)));
         until("replication", || {
@@ -154,7 +164,7 @@ fn one_survivor_of_three_recovers_the_deployment() {
 #[ignore = "needs a long run"]
 fn a_second_host_with_the_same_id_is_rejected() {
     let site = Site(TempDir::new().unwrap());
-    let first = site.serve("1 --data-dir 1", None);
+    let first = site.first_host("1");
     site.fill(&first);
     let mut twin = site.serve("1 --data-dir twin", Some(&first));
     assert_eq!(twin.exit_code(), Some(5));
@@ -180,12 +190,29 @@ fn a_second_host_with_the_same_id_is_rejected() {
 #[ignore = "needs a long run"]
 fn a_host_that_does_not_respond_at_its_advertised_address_is_not_listed() {
     let site = Site(TempDir::new().unwrap());
-    let first = site.serve("1 --data-dir 1", None);
+    let first = site.first_host("1");
     site.fill(&first);
     let second = site.serve(&format!("2 --data-dir 2 --advertise {}", first.address()), Some(&first));
     until("the rejection", || get(&second.http_address(), "/health").1.contains("host 1 responds there"));
     assert_eq!(site.list(&first, "status").len(), 1);
     site.assert_has_data(&first);
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn a_host_without_join_admits_no_other_and_does_not_start_beside_one() {
+    let site = Site(TempDir::new().unwrap());
+    let first = site.serve("1 --data-dir 1", None);
+    let second = site.serve("2 --data-dir 2", Some(&first));
+    until("the rejection", || get(&second.http_address(), "/health").1.contains("cannot grow yet"));
+    drop((first, second));
+    drop(site.three_hosts(""));
+    for id in 1..=2 {
+        let mut host =
+            Host::spawn(&mut site.command(&format!("serve {id} --data-dir {id} --listen 127.0.0.1:0")));
+        assert_eq!(host.exit_code(), Some(5));
+        assert!(host.stderr().contains("all hosts in --join"), "{}", host.stderr());
+    }
 }
 
 #[test]

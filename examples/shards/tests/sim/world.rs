@@ -135,6 +135,8 @@ pub(crate) struct World {
     disks: Arc<Mutex<BTreeMap<u64, (Disk, MemLogs)>>>,
     started: Arc<Mutex<BTreeMap<u64, Replicas<MemLogs>>>>,
     oracle: Arc<Mutex<Oracle>>,
+    /// The `--join` of each host that a test has [restarted](Self::restart).
+    joins: Arc<Mutex<BTreeMap<u64, Vec<String>>>>,
 }
 
 fn address(host: u64) -> String {
@@ -182,9 +184,18 @@ impl World {
         };
         let addresses = (1..=count).map(|host| (host, address(host))).collect();
         let hosts = SimHosts::start_all(sim, SimOptions { config, ..options }, addresses, open).await;
-        let this = Self { hosts, links, goals, disks, started: started.clone(), oracle };
+        let this =
+            Self { hosts, links, goals, disks, started: started.clone(), oracle, joins: Arc::default() };
         world.spawn(this.serve(started));
         this
+    }
+
+    /// Restarts a host with these hosts in `--join`, and does what `shards serve` does then.
+    pub(crate) async fn restart(&self, host: u64, join: &[u64]) -> Result<(), String> {
+        self.hosts.kill(host);
+        lock(&self.joins).insert(host, join.iter().copied().map(address).collect());
+        self.hosts.start(host).await;
+        if join.is_empty() { self.running(host).await.begin().await } else { Ok(()) }
     }
 
     /// Waits for the server of a host that was started.
@@ -228,6 +239,17 @@ impl World {
         }
     }
 
+    /// Copies the disk of `host`. The returned function kills the host, and restarts it on the copy.
+    pub(crate) fn snapshot_disk(&self, host: u64) -> impl AsyncFnOnce() {
+        let (disk, logs) = lock(&self.disks)[&host].clone();
+        let copy = (disk.after_power_loss(), logs.copy());
+        async move || {
+            self.hosts.kill(host);
+            lock(&self.disks).insert(host, copy);
+            self.hosts.start(host).await;
+        }
+    }
+
     /// Routes requests for the address of `host` to host 1 of another deployment, until `host` restarts.
     pub(crate) fn cross(&self, host: u64, other: &Self) {
         let foreign = lock(&other.links.servers)[&address(1)].clone();
@@ -245,7 +267,7 @@ impl World {
         started: Arc<Mutex<BTreeMap<u64, Replicas<MemLogs>>>>,
     ) -> impl Future<Output = ()> + use<> {
         let (hosts, links, goals) = (self.hosts.clone(), self.links.clone(), self.goals);
-        let oracle = self.oracle.clone();
+        let (oracle, joins) = (self.oracle.clone(), self.joins.clone());
         async move {
             let mut serving: BTreeMap<u64, SimRuntime> = BTreeMap::new();
             let mut steps = 0_u64;
@@ -261,6 +283,7 @@ impl World {
                     let is_wiped =
                         serving.contains_key(&id) && replicas.store().regions().unwrap().is_empty();
                     let first = (1..=1 + u64::from(id == 1 && is_wiped)).map(address).collect();
+                    let first = lock(&joins).get(&id).cloned().unwrap_or(first);
                     let server = Server::start(
                         hosts.host(id),
                         info,

@@ -137,7 +137,7 @@ impl<P: Program> Target for Cluster<P> {
     /// Clients retry a write for longer than any fault lasts.
     const WRITE_OUTCOMES_ARE_KNOWN: bool = true;
 
-    fn bootstrap(processes: Processes) -> Result<Self, Error> {
+    async fn bootstrap(processes: Processes) -> Result<Self, Error> {
         let options = ClientOptions {
             timeout: STATUS_TIMEOUT,
             connect_timeout: STATUS_TIMEOUT,

@@ -29,6 +29,8 @@ mod operator;
 /// The timeout of a request to the placement driver (`DIRECTORY`) while faults are active.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How long a host stays drained. In less time, few of its regions would move.
 const DRAINED_FOR: Duration = Duration::from_secs(10);
 
@@ -106,6 +108,10 @@ fn check_regions(map: &Map, hosts: usize) -> Result<(), Error> {
 
 impl Sharded {
     fn start_host(&mut self, id: u64) -> Result<(), Error> {
+        self.start_host_with(id, &["--join", &self.processes.addresses().join(",")])
+    }
+
+    fn start_host_with(&mut self, id: u64, flags: &[&str]) -> Result<(), Error> {
         let address = self.processes.address(id);
         let via =
             self.processes.links_from(id).map(|(to, at)| format!("{}={at}", self.processes.address(to)));
@@ -116,9 +122,7 @@ impl Sharded {
                 .to_vec();
         args.extend(["--data-dir".into(), self.processes.data_dir(id).as_os_str().to_owned()]);
         args.extend(SETTINGS.map(OsString::from));
-        if id != 1 || self.faults.contains_key(&ShardsFault::LoseDisk) {
-            args.extend(["--join", &self.processes.addresses().join(",")].map(OsString::from));
-        }
+        args.extend(flags.iter().map(OsString::from));
         self.processes.start(id, &args)
     }
 
@@ -150,7 +154,7 @@ impl Target for Sharded {
     /// Clients stop retrying after a few seconds.
     const WRITE_OUTCOMES_ARE_KNOWN: bool = false;
 
-    fn bootstrap(mut processes: Processes) -> Result<Self, Error> {
+    async fn bootstrap(mut processes: Processes) -> Result<Self, Error> {
         processes.mount_small_disk()?;
         let client = Grpc::default().client(processes.addresses());
         let mut hosts = Self {
@@ -162,6 +166,12 @@ impl Target for Sharded {
             impostor: None,
             faults: BTreeMap::new(),
         };
+        hosts.start_host_with(1, &[])?;
+        let serves =
+            async |this: &mut Self| this.client.get(b"").await.map(drop).map_err(|error| error.to_string());
+        // The caller's check of health finds a failure too, and retries after a conflict of ports.
+        drop(hosts.wait_until("the first host to bootstrap", BOOTSTRAP_TIMEOUT, serves).await);
+        hosts.processes.kill(1).await?;
         for id in hosts.processes.ids() {
             hosts.start_host(id)?;
         }

@@ -27,7 +27,7 @@ pub(crate) trait Target: Sized {
     const WRITE_OUTCOMES_ARE_KNOWN: bool;
 
     /// Starts all nodes for the first time.
-    fn bootstrap(processes: Processes) -> Result<Self, Error>;
+    async fn bootstrap(processes: Processes) -> Result<Self, Error>;
 
     /// The processes, and the links between them.
     fn processes(&mut self) -> &mut Processes;
@@ -83,7 +83,7 @@ pub(crate) trait Target: Sized {
     ) -> Result<Self, Error> {
         let mut nodes = Cluster::new(program, dir, "node-", count).map_err(message)?;
         loop {
-            let mut target = Self::bootstrap(Processes::new(nodes, witness).await?)?;
+            let mut target = Self::bootstrap(Processes::new(nodes, witness).await?).await?;
             let Err(error) = target.wait_healthy("the new nodes to serve", timeout).await else {
                 return Ok(target);
             };
