@@ -143,17 +143,13 @@ async fn start<C: TypeConfig>(
     (mut log, mut state_machine): (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
 ) -> Result<Arc<Shared<C>>, StartError> {
     let state = load(&mut log).await?;
-    if let Some(missed) = state.hard_state.contradicted_at {
-        return Err(StartError::HistoryConflict(history_conflict(missed)));
-    }
+    check_history(&state)?;
     let (recovered, snapshot_bytes, mut cached) =
         recover(id, &runtime, config.tuning.append_bytes_max, state, &mut log, &mut state_machine).await?;
     check_ids(id, &recovered, network)?;
     // A host warns once for all its nodes.
     if context.is_none() {
-        let parts =
-            [("log", log.owner()), ("state machine", state_machine.owner()), ("network", network.owner())];
-        owner::warn_of_mismatches(id, &parts);
+        warn_of_owners(id, &log, &state_machine, network);
     }
     let sizes = log_sizes::sample(&mut cached, recovered.purged.index + 1..recovered.last.index + 1).await;
     let recovered = Recovered { is_watched: context.is_some(), ..recovered };
@@ -186,15 +182,8 @@ async fn start<C: TypeConfig>(
     admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
     let (shared, _guard) =
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
-    if state_machine.avoids_replay() || sessions.as_ref().is_some_and(|sessions| sessions.avoids_replay) {
-        engine.start_empty_peers_from_snapshots();
-        shared.avoids_replay.store(true, Ordering::Relaxed);
-    }
-    // The caller may check for a data loss before the node's first round.
-    let health = engine.health(now);
-    if health.own.fault.is_some() {
-        shared.watch.publish(Published::new(engine.metrics(now), health, None, shared.is_hosted()));
-    }
+    avoid_replay(&state_machine, sessions.as_ref(), &mut engine, &shared);
+    publish_fault(&engine, &shared, now);
     let catch_up = catch_up(cached.log.clone());
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;
     let applier = Applier {
@@ -213,6 +202,43 @@ async fn start<C: TypeConfig>(
     let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
+}
+
+fn check_history<C: TypeConfig>(state: &LogState<C>) -> Result<(), StartError> {
+    let missed = state.hard_state.contradicted_at;
+    missed.map_or(Ok(()), |missed| Err(StartError::HistoryConflict(history_conflict(missed))))
+}
+
+fn warn_of_owners<C: TypeConfig>(
+    id: C::NodeId,
+    log: &impl RaftLogStorage<C>,
+    state_machine: &impl RaftStateMachine<C>,
+    network: &impl RaftNetwork<C>,
+) {
+    let parts =
+        [("log", log.owner()), ("state machine", state_machine.owner()), ("network", network.owner())];
+    owner::warn_of_mismatches(id, &parts);
+}
+
+/// Passes on that the state machine avoids a replay. Its `sessions` may say so through a wrapper that omits that method.
+fn avoid_replay<C: TypeConfig>(
+    state_machine: &impl RaftStateMachine<C>,
+    sessions: Option<&Sessions<C>>,
+    engine: &mut Engine<C>,
+    shared: &Shared<C>,
+) {
+    if state_machine.avoids_replay() || sessions.is_some_and(|sessions| sessions.avoids_replay) {
+        engine.start_empty_peers_from_snapshots();
+        shared.avoids_replay.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The caller may check for a data loss before the node's first round.
+fn publish_fault<C: TypeConfig>(engine: &Engine<C>, shared: &Shared<C>, now: std::time::Instant) {
+    let health = engine.health(now);
+    if health.own.fault.is_some() {
+        shared.watch.publish(Published::new(engine.metrics(now), health, None, shared.is_hosted()));
+    }
 }
 
 /// Rejects a witness that would count as a full replica.

@@ -10,6 +10,7 @@
 use std::time::{Duration, Instant};
 
 use crate::engine::{Engine, fingerprint};
+use crate::health::PeerCondition;
 use crate::types::{LogTime, Term, TypeConfig};
 
 /// Log filters rely on this name.
@@ -270,7 +271,7 @@ impl<C: TypeConfig> Engine<C> {
         let agrees = |id| view.condition(id).is_some_and(|peer| peer.is_clock_ahead && peer.is_reachable());
         let is_confirmed = self.log().membership().is_quorum(|id| id == self.id() || agrees(id));
         let defers_in_vain =
-            self.clock.sample.is_none() && !self.awaits_clock_reports() && !self.has_better_clock();
+            self.clock.sample.is_none() && !self.awaits_clock_reports() && !self.has_better_clock(|_| true);
         (is_confirmed || defers_in_vain) && self.is_electable(now)
     }
 
@@ -286,18 +287,22 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn must_resign_for_clock(&self) -> bool {
         match self.clock.trust {
             Trust::Agreed => self.clock.is_ahead && self.is_replaceable(),
-            Trust::Doubted => self.doubts_clock() && !self.awaits_clock_reports() && self.has_better_clock(),
+            Trust::Doubted => {
+                self.doubts_clock()
+                    && !self.awaits_clock_reports()
+                    && self.has_better_clock(|peer| !peer.has_diverged())
+            }
             Trust::Overruled => false,
         }
     }
 
-    /// Whether a full voter that could take over has acknowledged this leader's first entry, and does not report that its clock is ahead.
+    /// Whether an admitted full voter that could take over has acknowledged this leader's first entry, and does not report that its clock is ahead.
     #[cold]
-    fn has_better_clock(&self) -> bool {
+    fn has_better_clock(&self, admits: fn(&PeerCondition) -> bool) -> bool {
         let Some(view) = self.view(self.clock.now) else { return false };
         view.successors().iter().any(|(_, peer)| {
             let has_reported = view.leader.term_start() <= peer.matched;
-            has_reported && !peer.is_clock_ahead && !peer.is_witness && peer.can_take_over()
+            has_reported && !peer.is_clock_ahead && !peer.is_witness && peer.can_take_over() && admits(peer)
         })
     }
 
@@ -307,7 +312,8 @@ impl<C: TypeConfig> Engine<C> {
         let Some(view) = self.view(self.clock.now) else { return false };
         let needs_full_voter = self.needs_full_voter();
         let successors = view.successors();
-        successors.iter().any(|(_, peer)| !peer.is_witness && (needs_full_voter || peer.can_take_over()))
+        let mut sound = successors.iter().filter(|(_, peer)| !peer.has_diverged());
+        sound.any(|(_, peer)| !peer.is_witness && (needs_full_voter || peer.can_take_over()))
     }
 
     /// Whether each quorum of this node includes another full voter.

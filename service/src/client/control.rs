@@ -78,13 +78,12 @@ impl Admin {
     ///
     /// `Unavailable` if it does not respond.
     pub async fn clear_divergence(&self, endpoint: &str) -> Result<(), ClientError> {
-        self.admin_call::<proto::DoneResponse>(
-            self.plan(Target::Once(endpoint), Safety::LongRead),
-            "ClearDivergence",
-            proto::ClearDivergenceRequest {},
-        )
-        .await
-        .map(drop)
+        // A program's own admin service lacks this method.
+        let path = format!("/{}/ClearDivergence", proto::ADMIN_SERVICE);
+        let plan = self.plan(Target::Once(endpoint), Safety::LongRead);
+        let request = tonic::Request::new(proto::ClearDivergenceRequest {});
+        let _: proto::DoneResponse = self.unary(plan, &path, request).await?;
+        Ok(())
     }
 
     /// Changes the timeouts, limits and log filter of the node at `endpoint` until it restarts, and returns all

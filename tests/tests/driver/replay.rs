@@ -159,6 +159,10 @@ fn graceful_stop_applies_what_is_committed() {
 #[test]
 fn graceful_stop_saves_what_a_slow_apply_reaches_in_time() {
     with_voters(1, 3, async |sim, cluster| {
+        // A stop waits for the call in flight, however long that is.
+        let mut config = cluster.raft(3).config();
+        config.tuning.apply_entries_max = 4;
+        cluster.raft(3).reconfigure(config).unwrap();
         cluster.machine_faults(3).slow_down_entries(Duration::from_millis(300));
         for key in 0..100 {
             write(cluster, key..key + 1).await;

@@ -201,14 +201,7 @@ where
     async fn work(&mut self, work: Work<C>) -> Result<(), Fatal> {
         match work {
             Work::BuildSnapshot { id, cancel } => {
-                let building = self.state_machine.build_snapshot();
-                let applied = self.applied.clone();
-                let span = tracing::info_span!("raft.snapshot.build", node = %self.shared.id, last = %applied.last_applied);
-                let (running, ended) = oneshot::channel();
-                self.last_build = Some(ended);
-                let task =
-                    build(id, building, applied, cancel, self.shared.clone()).inspect(|_| drop(running));
-                spawn(&self.runtime, &self.shared, task.instrument(span));
+                self.begin_build(id, cancel);
                 Ok(())
             }
             Work::Flush { id, cancel } => {
@@ -269,16 +262,29 @@ where
                 Ok(())
             }
             Work::Save(unsaved) => {
-                if let Err(error) = Box::pin(self.save(unsaved)).await {
-                    tracing::warn!(
-                        name: "raft.snapshot.not_saved", node = %self.shared.id, error,
-                        "stopping without a snapshot of all committed entries; the next start applies them from the log, so do not \
-                         start a build with another `apply` on these stores"
-                    );
-                }
+                Box::pin(self.save(unsaved)).await.unwrap_or_else(|error| self.warn_of_replay(&error));
                 Ok(())
             }
         }
+    }
+
+    fn begin_build(&mut self, id: SnapshotId, cancel: oneshot::Receiver<()>) {
+        let building = self.state_machine.build_snapshot();
+        let applied = self.applied.clone();
+        let span =
+            tracing::info_span!("raft.snapshot.build", node = %self.shared.id, last = %applied.last_applied);
+        let (running, ended) = oneshot::channel();
+        self.last_build = Some(ended);
+        let task = build(id, building, applied, cancel, self.shared.clone()).inspect(|_| drop(running));
+        spawn(&self.runtime, &self.shared, task.instrument(span));
+    }
+
+    fn warn_of_replay(&self, error: &str) {
+        tracing::warn!(
+            name: "raft.snapshot.not_saved", node = %self.shared.id, error,
+            "stopping without a snapshot of all committed entries; the next start applies them from the log, so do not \
+             start a build with another `apply` on these stores"
+        );
     }
 
     /// Applies the committed entries for up to half of [`SAVE_TIMEOUT`], and builds a snapshot in the remainder.

@@ -181,12 +181,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 voters.retain(|id| self.condition(*id).is_some_and(is_ready));
                 self.transfer(trouble, voters).unwrap_or(Decision::Stay)
             }
-            Trouble::ClockAhead => {
-                let mut voters = full(&|_| true);
-                // Just after an election, a voter that is down looks no worse than the others.
-                voters.sort_by_key(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::Unknown));
-                self.transfer(trouble, voters).unwrap_or(Decision::StepDown(trouble, None))
-            }
+            Trouble::ClockAhead => self.replace_leader_with_wrong_clock(),
             Trouble::ApplyLate { delay, applied, .. } => {
                 let is_faster = |peer: &PeerCondition| {
                     peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay
@@ -228,12 +223,23 @@ impl<I: Copy + Ord> Situation<'_, I> {
         }
     }
 
-    /// Any full voter that serves clients does better, even one whose disk is full.
+    fn replace_leader_with_wrong_clock(&self) -> Decision<I> {
+        let mut voters = ranked(self.voters, |_, peer| !peer.is_witness && !peer.has_diverged());
+        // Just after an election, a voter that is down looks no worse than the others.
+        voters.sort_by_key(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::Unknown));
+        self.transfer(Trouble::ClockAhead, voters).unwrap_or(Decision::StepDown(Trouble::ClockAhead, None))
+    }
+
+    /// Any full voter that serves clients does better, even one whose disk is full. One whose clock is ahead declines a transfer,
+    /// but campaigns once there is no leader.
     fn replace_diverged_leader(&self) -> Decision<I> {
         let is_better = |peer: &PeerCondition| peer.is_prompt() && !peer.has_diverged();
         let voters = ranked(self.voters, |_, peer| {
             !peer.is_witness && peer.can_take_over() && peer.report.is_some() && is_better(peer)
         });
+        if !voters.is_empty() && voters.iter().all(|id| self.declined.contains(id)) {
+            return Decision::StepDown(Trouble::Diverged, None);
+        }
         self.transfer(Trouble::Diverged, voters)
             .unwrap_or_else(|| self.make_way(Trouble::Diverged, is_better))
     }

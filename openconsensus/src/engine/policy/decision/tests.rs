@@ -157,6 +157,7 @@ fn diverged_leader_stays_only_if_no_other_voter_can_serve() {
         &[
             ("diverged preferred, full", "transfer to [3]"),
             ("diverged, stalled", "stay"),
+            ("declined, silent", "step down"),
             ("diverged, witness", "stay"),
             ("snapshot, silent", "stay"),
             ("silent, witness", "invite [(3, ShowQuorum)]"),
