@@ -23,7 +23,7 @@ chapters! {
     getting_started own_state_machine own_log own_transport existing_data
     state_machine large_state rocksdb serialization writes reads time groups log_storage network testing
     supplied_disk embedding
-    membership zones disk upgrades failures recovery health observing comparing costs
+    membership zones disk upgrades assumptions failures recovery health observing comparing costs
     first_service service stores clients python service_testing changing
     deploying operating service_membership autopilot tls service_recovery service_monitoring
     commands settings limits errors names faq glossary

@@ -61,10 +61,7 @@ pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P
     let grpc = Box::new(network.clone());
     let discovery = Arc::new(Discovery::new(untyped.clone(), grpc, plan, address.clone(), abandoned, is_new));
     let info = node_info(plan, address, reserve);
-    let status = Box::new(network.clone());
-    let calls = AdminCalls::new(P::PROFILE, untyped.clone(), status, info.clone(), builder.settings());
-    let calls = calls.with_tls(plan.tls.clone()).with_findings(findings(&raft, &discovery, plan));
-    let calls = calls.with_growth_refusal(discovery.growth_refusal());
+    let calls = admin_calls(builder, plan, &raft, Box::new(network.clone()), &info, &discovery);
     let handle = NodeHandle::<P>(Arc::new(Parts {
         discovery: discovery.clone(),
         store: builder.store.clone(),
@@ -154,6 +151,20 @@ fn bind_pages(plan: &Plan) -> BoxFuture<'_, Result<(Option<Port>, Option<Port>)>
         let metrics = Port::bind(plan.metrics.as_deref(), "metrics", is_exposed).await?;
         Ok((metrics, Port::bind(plan.dashboard.as_deref(), "the dashboard", is_exposed).await?))
     })
+}
+
+fn admin_calls<P: Service, C: NodeTypes>(
+    builder: &NodeBuilder<P>,
+    plan: &Plan,
+    raft: &Raft<C>,
+    network: Box<dyn crate::server::NetworkStatus>,
+    info: &NodeInfo,
+    discovery: &Arc<Discovery>,
+) -> AdminCalls {
+    AdminCalls::new(P::PROFILE, Arc::new(raft.clone()), network, info.clone(), builder.settings())
+        .with_tls(plan.tls.clone())
+        .with_findings(findings(raft, discovery, plan))
+        .with_growth_refusal(discovery.growth_refusal())
 }
 
 fn findings<C: NodeTypes>(

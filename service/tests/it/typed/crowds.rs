@@ -31,7 +31,10 @@ async fn full_client_slots_leave_admin_calls_joins_and_readiness_working() {
             .client_connections_max(1)
             .metrics("127.0.0.1:0")
     };
-    let first = node("first", &addresses[0]).start().await.unwrap();
+    let founder = node("first", &addresses[0]).start().await.unwrap();
+    poll(TIMEOUT, INTERVAL, async || founder.raft().read().await).await.unwrap();
+    founder.shutdown().await;
+    let first = node("first", &addresses[0]).no_bootstrap().start().await.unwrap();
     // Its connection stays open, and takes no slot.
     let admin = client::<Counters>([first.address()]);
     admin.status(first.address()).await.unwrap();

@@ -136,6 +136,7 @@ impl Layer {
                 ("openconsensus-service", "--test=it", "discovery::model::"),
                 ("openconsensus-service", "--test=it", "discovery::ids::"),
                 ("openconsensus-service", "--test=it", "discovery::leadership::"),
+                ("openconsensus-service", "--test=it", "discovery::life_cycle::"),
                 ("openconsensus-service", "--test=it", "discovery::pods::"),
             ],
             Self::Placement => &[
