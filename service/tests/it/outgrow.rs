@@ -205,6 +205,10 @@ async fn rolling_conversion_keeps_the_cluster_and_its_sessions() {
 
     let mut new = Vec::new();
     for (id, node) in (1..).zip(old) {
+        // Node 1 stops gracefully, which replaces its snapshot.
+        if 1 < id {
+            node.raft().shutdown().await;
+        }
         node.shutdown().await;
         let node = sites.after(id).start().await.unwrap();
         assert_eq!(node.raft().metrics().latest().snapshot.index == 0, id == 3);
@@ -300,6 +304,8 @@ impl Stopped {
         write(&rafts, 1, "a", 5).await;
         compact(&rafts, 1).await;
         write(&rafts, 2, "a", 1).await;
+        // Unlike a graceful stop, this builds no snapshot.
+        node.raft().shutdown().await;
         node.shutdown().await;
         let dir = sites.dir(1);
         Self::read(sites, &dir).await

@@ -90,7 +90,9 @@ impl Application for Probe {
             }
             Query::Linger => {
                 LINGERING.add_permits(1);
-                std::thread::park_timeout(Duration::from_millis(500));
+                // Unlike parking, this does not end early on a thread that an earlier task has unparked.
+                let (_sender, never) = std::sync::mpsc::channel::<()>();
+                never.recv_timeout(Duration::from_millis(500)).unwrap_err();
                 LINGERING.add_permits(1);
                 Ok(Echo::default())
             }
@@ -160,6 +162,8 @@ async fn first_of_several() -> (TempDir, Node<Counters>) {
     let first: NodeBuilder<Counters> = builders.remove(0);
     let node = first.start().await.unwrap();
     poll(TIMEOUT, INTERVAL, async || node.raft().read().await).await.unwrap();
+    // A graceful stop would build a snapshot, with which the history of subscriptions would then begin.
+    node.raft().shutdown().await;
     node.shutdown().await;
     let node = first.wait_to_be_added().start().await.unwrap();
     poll(TIMEOUT, INTERVAL, async || node.raft().read().await).await.unwrap();

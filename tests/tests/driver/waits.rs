@@ -112,6 +112,7 @@ promote                NotLeader     NotLeader          NotLeader     Ok        
 replace                NotLeader!    NotLeader!         NotLeader!    Ok                 Ok                 NotLeader!
 transfer_leadership    NotLeader     NotLeader          NotLeader     Ok                 Ok                 NotLeader
 forget_leader          Ok            Ok                 Ok            Ok                 Ok                 Ok
+clear_divergence       Ok            Ok                 Ok            Ok                 Ok                 Ok
 leave                  Ok            Ok                 Ok            Ok                 Ok                 Ok
 shutdown               Ok            Ok                 Ok            Ok                 Ok                 Ok
 ";
@@ -156,6 +157,7 @@ async fn call(name: &str, raft: &Raft<Kv>) -> (String, String) {
         "compare_replicas" => describe(raft.compare_replicas(TIMEOUT).await),
         "schema_version" => describe(raft.schema_version().await),
         "member_schemas" => describe(raft.member_schemas().await),
+        "clear_divergence" => describe(raft.clear_divergence().await),
         "leave" => describe(raft.leave().await),
         "shutdown" => {
             raft.shutdown().await;
