@@ -239,8 +239,6 @@ impl<C: TypeConfig> Engine<C> {
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
         let promise = Promise::after_start(&config, &recovered, &log, now).map(Box::new);
-
-        let snapshots = Snapshots::new(recovered.snapshot, now);
         let mut engine = Self {
             config,
             id: recovered.id,
@@ -255,7 +253,7 @@ impl<C: TypeConfig> Engine<C> {
             log,
             clock: LogClock::new(now, recovered.time),
             writes: Writes::new(),
-            snapshots,
+            snapshots: Snapshots::new(recovered.snapshot, now),
             compaction: Compaction::new(recovered.seed, now),
             reads: Vec::new(),
             promise,
@@ -294,16 +292,21 @@ impl<C: TypeConfig> Engine<C> {
             heartbeats_paused: false,
             failed: false,
         };
-        engine.restart_election_timer(now);
-        if first_hard_state.is_some() {
-            engine.start_first_term(now);
-        }
-        engine.set_start_wait(now, engine.config.start_wait(RECONNECT_DELAY));
-        engine.recover_claim(now);
-        engine.hold_recovered_log();
-        engine.wake_others();
-        engine.check_now();
+        engine.begin(now, first_hard_state.is_some());
         Ok(engine)
+    }
+
+    /// Sets the timers of a node that has just started, and sends its first messages.
+    fn begin(&mut self, now: Instant, is_split_off: bool) {
+        self.restart_election_timer(now);
+        if is_split_off {
+            self.start_first_term(now);
+        }
+        self.set_start_wait(now, self.config.start_wait(RECONNECT_DELAY));
+        self.recover_claim(now);
+        self.hold_recovered_log();
+        self.wake_others();
+        self.check_now();
     }
 
     /// Supplies the sizes of the recovered entries, which otherwise count as zero towards the limits in bytes. `runs` divides the log

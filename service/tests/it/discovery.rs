@@ -248,7 +248,7 @@ async fn old_copy_of_a_volume_rejoins_under_a_new_id() {
 }
 
 #[tokio::test]
-async fn single_node_serves_before_its_election_timeout() {
+async fn single_node_serves_as_soon_as_its_start_wait_ends() {
     let mut pods = Pods::new(1);
     pods.expected = 1;
     pods.start([0]).await;
@@ -260,6 +260,9 @@ async fn single_node_serves_before_its_election_timeout() {
         ..Default::default()
     };
     pods.spawn(0, pods.builder(0).config(config));
+    pods.await_text(0, "/readyz", "waiting for a leader").await;
+    assert_eq!(pods.node(0).raft().metrics().latest().leader, None);
+    pods.node(0).raft().skip_start_wait();
     pods.await_status(0, "/readyz", 200).await;
     pods.stop([0]).await;
 }
