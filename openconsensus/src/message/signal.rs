@@ -237,7 +237,7 @@ impl Report {
 
     fn decode(bits: u64, applied: Index) -> Self {
         let code = (bits >> FAULT_SHIFT) as u8;
-        let has_both = (AND_CLOCK_AHEAD..2 * AND_CLOCK_AHEAD).contains(&code);
+        let has_both = (1..=FAULTS.len()).contains(&code.wrapping_sub(AND_CLOCK_AHEAD).into());
         let position = if has_both { code - AND_CLOCK_AHEAD } else { code };
         let fault = usize::from(position).checked_sub(1).and_then(|at| FAULTS.get(at));
         let retained = (bits >> RETAINED_SHIFT & RETAINED_MAX).checked_sub(1);

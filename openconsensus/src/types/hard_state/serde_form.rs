@@ -12,8 +12,7 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::HardState;
-use crate::types::{ClusterId, Index, LogId, StoreId, Term, TypeConfig};
+use super::{ClusterId, HardState, Index, LogId, StoreId, Term, TypeConfig};
 
 const MARK: Term = Term::MAX;
 const VERSION: u8 = 2;
