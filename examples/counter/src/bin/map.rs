@@ -1,11 +1,11 @@
 //! A durable map on three nodes, over gRPC. Run `cargo run -p counter --bin map` twice.
 
-use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
+use std::{collections::BTreeMap, collections::HashMap, time::Duration};
 
 use openconsensus::{Config, InitializeError, MessagePackCodec, Raft, Stamp, TokioRuntime};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_snapshot_store::{Identity, State, open};
+use tracing_subscriber::filter::LevelFilter;
 
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Map(HashMap<String, String>);
@@ -21,7 +21,7 @@ impl State for Map {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt().with_max_level(tracing_subscriber::filter::LevelFilter::WARN).init();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(LevelFilter::WARN).init();
     let port: u64 = std::env::args().nth(1).map_or(Ok(7420), |port| port.parse())?;
     let nodes: BTreeMap<u64, _> = [1, 2, 3].map(|id| (id, format!("127.0.0.1:{}", port + id))).into();
     let mut running = Vec::new();
@@ -43,8 +43,8 @@ async fn main() -> anyhow::Result<()> {
         raft.read().await?; // makes the next read linearizable
         println!("node {} reads {:?}", raft.id(), reader.read(|map| map.0.get("hello").cloned())?);
     }
-    for (raft, ..) in &running {
-        raft.leave().await.ok(); // saves the state; the last node finds no successor
+    for (raft, _, _serving) in running {
+        raft.leave().await.ok(); // saves the state; the nodes that still run warn that it is gone
     }
     Ok(())
 }
