@@ -249,11 +249,10 @@ impl Config {
     /// The [start wait](crate::guide::identity#the-start-wait) of a standalone node whose network has this
     /// [`reconnect_delay`](crate::RaftNetwork::reconnect_delay).
     pub fn start_wait(&self, reconnect_delay: Duration) -> Duration {
-        // A handshake takes a few round trips, and an election timeout is about ten.
-        let connected = reconnect_delay + Duration::from_millis(self.election_timeout_ms);
-        // If the node was their leader, the others call it only when they campaign.
-        let campaigning = Duration::from_millis(self.election_timeout_ms_max());
-        connected.max(campaigning) + Duration::from_millis(self.heartbeat_interval_ms())
+        // A leader that has lost its quorum with this node is silent until it campaigns, after two timeouts more than others.
+        let silence = reconnect_delay.max(Duration::from_millis(3 * self.election_timeout_ms_max()));
+        // It may step down one timeout after this node's start. And a candidate repeats a lost request once per timeout.
+        silence + Duration::from_millis(self.election_timeout_ms_max() + self.heartbeat_interval_ms())
     }
 }
 

@@ -178,7 +178,7 @@ impl<C: TypeConfig> Host<C> {
         };
         let state = HostState::new(Monitor::new(id, identity, timeout, runtime.now()));
         // A quiesced leader probes an absent member once per maximum election timeout.
-        let start_wait = config.start_wait(network.reconnect_delay()) + longest;
+        let start_wait = config.start_wait(network.reconnect_delay() + longest);
         let network = Arc::new(network);
         let workers = options.workers.unwrap_or_else(|| (runtime.threads() / 2).min(DEFAULT_WORKERS_MAX));
         let workers = Workers::spawn(id, workers, &config, &runtime, &network);

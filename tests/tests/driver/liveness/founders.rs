@@ -12,8 +12,8 @@ use super::fleet::{
 
 const GROUP: u64 = 1;
 
-/// That of a standalone node with the fleet's settings: a second of backoff, an election timeout and a heartbeat.
-const START_WAIT_MS: u64 = 1600;
+/// With the fleet's settings: four maximum election timeouts and a heartbeat.
+const START_WAIT_MS: u64 = 4100;
 
 fn at_random(test: impl AsyncFn(&Fleet, &mut fastrand::Rng)) {
     for mode in BOTH_MODES {
@@ -97,6 +97,23 @@ fn old_copy_of_a_sole_voter_serves_no_second_history() {
     });
 }
 
+/// The other of two voters steps down without its quorum, and campaigns late.
+#[test]
+fn wiped_founder_outwaits_the_silence_of_a_former_leader() {
+    in_both_modes(async |fleet| {
+        for group in 1..=20 {
+            let founder = fleet.bootstrap(group, &[1, 2]).await;
+            founder.transfer_leadership(Some(2)).await.unwrap();
+            fleet.world.let_pass(TIMEOUT).await;
+            fleet.wipe(1);
+            fleet.soon("the leader to step down", || fleet.leader(group).is_none()).await;
+            fleet.restart(1).await;
+            let result = fleet.open(group, 1).await.initialize([(1, 0)].into()).await;
+            assert!(matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. }))), "{result:?}");
+        }
+    });
+}
+
 #[test]
 fn restore_on_each_node_forms_one_cluster_from_one_backup() {
     const RESTORED: u64 = 2;
@@ -142,7 +159,7 @@ fn calls_wait_for_the_start_wait_even_beyond_their_timeouts() {
         let (read, write, added) =
             futures::join!(raft.read(), raft.write(1), raft.add_learner(2, 0, Some(10 * TIMEOUT)));
         assert!(read.is_ok() && write.is_ok() && added.is_ok(), "{read:?} {write:?} {added:?}");
-        let wait = ms(START_WAIT_MS) + if fleet.mode == Mode::Hosted { 2 * TIMEOUT } else { ms(0) };
+        let wait = ms(START_WAIT_MS);
         let took = fleet.world.elapsed() - began;
         assert!(wait - ms(50) < took && took < wait + TIMEOUT, "{took:?}");
     });
@@ -184,7 +201,7 @@ fn start_wait_of_a_host_begins_when_its_last_group_is_open() {
         fleet.disks[&1].lock().replicas.get_mut(&2).unwrap().count.start_time =
             Some((ms(4000), fleet.world.any()));
         fleet.restart(1).await;
-        fleet.world.let_pass(ms(START_WAIT_MS)).await;
+        fleet.world.let_pass(ms(START_WAIT_MS - 100)).await;
         assert_eq!(fleet.leadership(GROUP), None);
         fleet.soon("an election", || fleet.leader(GROUP).is_some()).await;
     });
