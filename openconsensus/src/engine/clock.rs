@@ -105,6 +105,12 @@ impl LogClock {
         self.is_ahead
     }
 
+    /// Whether this node declines transfers: its clock has got ahead in its own term, or it knows no log time to keep. A clock that was
+    /// already ahead at its election must not veto a repeated transfer, or a steady skew would bar the node for good.
+    pub(super) fn declines_transfers(&self) -> bool {
+        self.is_ahead && (self.trust == Trust::Agreed || self.sample.is_none())
+    }
+
     /// Whether the wall clock of this follower is ahead of the log time of the leader of `term`, and of its predecessor's.
     pub(super) fn is_skewed(&self, term: Term) -> bool {
         self.has_wall && self.sample.is_some_and(|(sampled, _)| sampled == term) && self.exceeds_readings()

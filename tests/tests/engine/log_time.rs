@@ -335,6 +335,19 @@ fn winner_whose_clock_is_ahead_of_the_log_time_that_it_has_seen_expires_nothing(
     }
 }
 
+/// A skew of a second is ordinary on a machine without NTP, and must not veto an operator or a balancer.
+#[test]
+fn voter_whose_clock_is_ahead_keeps_leadership_after_a_repeated_transfer_and_expires_nothing() {
+    let mut cluster = reporting(3);
+    let before = step_clocks(&mut cluster, 1, &[3], 1_000);
+    for (round, (target, stays)) in (1..).zip([(3, false), (3, true), (1, true), (3, true)]) {
+        cluster.transfer(cluster.leader().unwrap(), Some(target));
+        cluster.run(1_000);
+        assert_eq!(cluster.is_leader(target), stays, "round {round}");
+        assert_eq!(write_to_leader(&mut cluster), before + round * 1_000);
+    }
+}
+
 #[test]
 fn voter_whose_clock_is_ahead_serves_without_a_jump_if_no_other_can_lead() {
     let mut cluster = reporting(3);

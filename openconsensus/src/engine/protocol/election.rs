@@ -203,7 +203,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         // As the leader, this node would hold writes again. But a witness may have no other successor, and serves no client.
-        let avoids_leadership = self.clock.is_ahead() && !self.log.membership().is_witness(from);
+        let avoids_leadership = self.clock.declines_transfers() && !self.log.membership().is_witness(from);
         let is_unfit = self.has_diverged() && !self.log.membership().is_witness(from);
         if self.is_electable(now) && !avoids_leadership && !is_unfit {
             self.campaign_for_votes(now, VoteKind::Transfer);

@@ -351,7 +351,7 @@ impl<C: TypeConfig> Engine<C> {
         self.resume_changes(now);
         self.prepare_first_snapshots(now);
         // These transfers hold writes, and so do not wait for the next tick.
-        if self.is_witness() || self.is_clock_ahead() || self.doubts_clock() {
+        if self.is_witness() || self.is_clock_ahead() || self.must_resign_for_clock() {
             self.reconsider(now, None);
         }
         let is_quiesced = self.is_resting();

@@ -128,17 +128,7 @@ impl Layer {
                 ("openconsensus-snapshot-store", "--test=snapshot_store", "conformance::"),
             ],
             Self::Grpc => &[("openconsensus-network-grpc", "--tests", "")],
-            Self::Discovery => &[
-                ("openconsensus-service", "--lib", "node::gate::"),
-                ("openconsensus-service", "--test=it", "discovery::readiness::"),
-                ("openconsensus-service", "--test=it", "discovery::clusters::"),
-                ("openconsensus-service", "--test=it", "discovery::mistakes::"),
-                ("openconsensus-service", "--test=it", "discovery::model::"),
-                ("openconsensus-service", "--test=it", "discovery::ids::"),
-                ("openconsensus-service", "--test=it", "discovery::leadership::"),
-                ("openconsensus-service", "--test=it", "discovery::life_cycle::"),
-                ("openconsensus-service", "--test=it", "discovery::pods::"),
-            ],
+            Self::Discovery => DISCOVERY,
             Self::Placement => &[
                 ("openconsensus-service", "--test=it", "autopilot::"),
                 ("openconsensus-service", "--test=it", "repair::witness::"),
@@ -149,6 +139,18 @@ impl Layer {
 
 /// A package, one of its test targets, and a test name filter.
 type Part = (&'static str, &'static str, &'static str);
+
+const DISCOVERY: &[Part] = &[
+    ("openconsensus-service", "--lib", "node::gate::"),
+    ("openconsensus-service", "--test=it", "discovery::readiness::"),
+    ("openconsensus-service", "--test=it", "discovery::clusters::"),
+    ("openconsensus-service", "--test=it", "discovery::mistakes::"),
+    ("openconsensus-service", "--test=it", "discovery::model::"),
+    ("openconsensus-service", "--test=it", "discovery::ids::"),
+    ("openconsensus-service", "--test=it", "discovery::leadership::"),
+    ("openconsensus-service", "--test=it", "discovery::life_cycle::"),
+    ("openconsensus-service", "--test=it", "discovery::pods::"),
+];
 
 /// Builds the tests of the copy on demand, and runs them. The copy must not change meanwhile.
 pub(crate) struct Runner<'a> {
