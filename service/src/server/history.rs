@@ -255,11 +255,16 @@ impl<B> History<B> {
         let (outgoing, responses) = Outgoing::new(1);
         let (history, ended) = (self.clone(), self.end(raft));
         spawn(Box::pin(async move {
+            let mut sent = after;
             let end = tokio::select! {
                 // The first response precedes any end of the stream.
                 biased;
-                end = history.send_all(&format, after, &outgoing) => end,
-                failure = ended => failure.map(|failure| Ok(F::failure(failure))),
+                end = history.send_all(&format, &mut sent, &outgoing) => end,
+                failure = ended => match failure {
+                    Some(failure) => Some(Ok(F::failure(failure))),
+                    // After a restart, the history begins with the last applied entry. The client must not resume before that.
+                    None => history.page(&format, sent).ok().map(|(entries, upto)| Ok(F::page(entries, upto))),
+                },
             };
             if let Some(last) = end {
                 outgoing.end_with(last);
@@ -289,14 +294,14 @@ impl<B> History<B> {
         end
     }
 
-    /// Returns the last response, unless the client has left.
+    /// Returns the last response, unless the client has left. `sent` is the index up to which the queued responses are complete.
     async fn send_all<F: Format<Batch = B>>(
         &self,
         format: &F,
-        mut after: Index,
+        sent: &mut Index,
         outgoing: &Outgoing<F::Response>,
     ) -> Option<Result<F::Response, Status>> {
-        let mut last = self.last.subscribe();
+        let (mut last, mut after) = (self.last.subscribe(), *sent);
         let range = self.visit_keys.and(format.key_range()).map(KeyRange::new);
         // When the next response is due, even without entries.
         let mut due = Instant::now();
@@ -314,7 +319,7 @@ impl<B> History<B> {
                 continue;
             }
             match outgoing.send(Ok(F::page(entries, after))).await {
-                Ok(()) => due = Instant::now() + PROGRESS_INTERVAL,
+                Ok(()) => (*sent, due) = (after, Instant::now() + PROGRESS_INTERVAL),
                 Err(Stopped::Gone) => return None,
                 Err(Stopped::Unread) => {
                     let text = format!(

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use futures::future::join_all;
+use openconsensus::MembershipChange;
 use openconsensus_harness::poll;
 use openconsensus_service::{Freshness, Gap, SubscribeError, Subscription};
 use tokio::time::timeout;
@@ -153,6 +154,28 @@ async fn snapshot_is_a_gap_unless_another_endpoint_has_the_commands() {
     }
     learner.shutdown().await;
     leader.shutdown().await;
+}
+
+/// The snapshot of the stop ends with an entry that has no command, and that no progress response has covered yet.
+#[tokio::test]
+async fn subscriber_that_has_missed_no_command_resumes_after_a_graceful_restart() {
+    let (_dir, builders) = builders::<Counters>(Store::default, &addresses(1));
+    let node = builders[0].start().await.unwrap();
+    node.raft().skip_start_wait();
+    let client = client::<Counters>([node.address()]);
+    client.write(&add("a", 1)).await.unwrap();
+    let mut subscription = client.subscribe(0).await.unwrap();
+    assert_eq!(next_response(&mut subscription).await, 1);
+    let same = MembershipChange::UpdateNodes([(node.id(), node.address().to_owned())].into());
+    let before = node.raft().read().await.unwrap();
+    assert!(before < node.raft().change_membership(same, None).await.unwrap().index);
+    node.shutdown().await;
+
+    let node = builders[0].start().await.unwrap();
+    node.raft().skip_start_wait();
+    client.write(&add("a", 1)).await.unwrap();
+    assert_eq!(next_response(&mut subscription).await, 2);
+    node.shutdown().await;
 }
 
 #[tokio::test]
