@@ -37,7 +37,7 @@ pub(super) async fn readmit(
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) => {
                 return Err(ClientError::Refused(describe(&status)));
             }
-            Err(status) => describe(&status),
+            Err(status) => format!("{}; start it first, or pass --wait", describe(&status)),
         };
         if wait <= began.elapsed() {
             let last = format!("the node at {address}: {last}");

@@ -1,8 +1,9 @@
-//! Rejects the calls of clients while another cluster may be serving them at the node's expected addresses.
+//! Rejects the calls of clients while another cluster may be serving them at the node's expected addresses, and once the node
+//! stays out of its cluster.
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -16,7 +17,11 @@ use tonic::codegen::{BoxFuture, http};
 
 /// Whether the node serves clients. Clones share the state.
 #[derive(Clone)]
-pub(super) struct Gate(Arc<watch::Sender<State>>);
+pub(super) struct Gate {
+    state: Arc<watch::Sender<State>>,
+    /// Why the node gets no more updates for the rest of its run.
+    exclusion: Arc<OnceLock<String>>,
+}
 
 #[derive(Clone, PartialEq)]
 enum State {
@@ -37,17 +42,22 @@ impl State {
 
 impl Gate {
     pub(super) fn undecided() -> Self {
-        Self(Arc::new(watch::Sender::new(State::Undecided)))
+        Self { state: Arc::new(watch::Sender::new(State::Undecided)), exclusion: Arc::default() }
+    }
+
+    /// Rejects all further calls of clients, whatever the probes find.
+    pub(super) fn exclude(&self, reason: &str) {
+        self.exclusion.get_or_init(|| reason.into());
     }
 
     /// Opens the gate, or closes it for a `reason`. Returns the reason for which it was closed before.
     pub(super) fn set(&self, reason: Option<String>) -> Option<String> {
-        self.0.send_replace(reason.map_or(State::Open, State::Closed)).reason()
+        self.state.send_replace(reason.map_or(State::Open, State::Closed)).reason()
     }
 
     /// Why the node serves no clients now.
     pub(super) fn check(&self) -> Result<(), String> {
-        match &*self.0.borrow() {
+        match &*self.state.borrow() {
             State::Undecided => Err("the node is probing its expected addresses".into()),
             State::Open => Ok(()),
             State::Closed(reason) => Err(reason.clone()),
@@ -57,13 +67,13 @@ impl Gate {
     /// Like [`check`](Self::check), after the first round of probes.
     pub(super) async fn decided(&self) -> Result<(), String> {
         // The gate owns the sender, so the wait cannot fail.
-        let _ = self.0.subscribe().wait_for(|state| *state != State::Undecided).await;
+        let _ = self.state.subscribe().wait_for(|state| *state != State::Undecided).await;
         self.check()
     }
 
     /// Why the gate is closed, once that is decided.
     pub(super) fn reason(&self) -> Option<String> {
-        self.0.borrow().reason()
+        self.state.borrow().reason()
     }
 
     /// Passes `request` on while the gate is open. Clients know that a call had no effect if it fails with `FAILED_PRECONDITION`.
@@ -72,6 +82,9 @@ impl Gate {
         request: http::Request<Body>,
         next: Next,
     ) -> BoxFuture<http::Response<Body>, Infallible> {
+        if let Some(reason) = self.exclusion.get() {
+            return std::future::ready(Ok(Status::failed_precondition(reason).into_http())).boxed();
+        }
         let request = request.map(|body| Body::new(GatedBody { body, gate: self.clone() }));
         if self.check().is_ok() {
             return next.call(request);

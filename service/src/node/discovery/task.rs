@@ -186,9 +186,11 @@ impl Task {
         } else if *self.node.is_invited.borrow() {
             return Some(reason);
         } else if !may_return {
-            format!(
+            let remedy = format!(
                 "it stays out until you run `member add {address}`, or start it with an empty data directory"
-            )
+            );
+            self.node.gate.exclude(&format!("node {id} {reason}: {remedy}"));
+            remedy
         } else if reason == Reason::Removed && self.stays_removed {
             "if it is restarted, it joins under a new id".into()
         } else {
