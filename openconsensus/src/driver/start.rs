@@ -161,9 +161,8 @@ async fn start<C: TypeConfig>(
     let now = runtime.now();
     let stored = log_state(&recovered);
     let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
-    let start_wait =
-        if context.is_some() { UNTIL_HOST_SERVES } else { config.start_wait(network.reconnect_delay()) };
-    engine.set_start_wait(now, start_wait);
+    let start_wait = context.is_none().then(|| config.start_wait(network.reconnect_delay()));
+    begin_start_wait(id, &mut engine, now, start_wait);
     engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
     if flush.is_some() {
@@ -218,6 +217,22 @@ fn warn_of_owners<C: TypeConfig>(
     let parts =
         [("log", log.owner()), ("state machine", state_machine.owner()), ("network", network.owner())];
     owner::warn_of_mismatches(id, &parts);
+}
+
+/// `wait` is `None` on a host.
+fn begin_start_wait<C: TypeConfig>(
+    id: C::NodeId,
+    engine: &mut Engine<C>,
+    now: std::time::Instant,
+    wait: Option<Duration>,
+) {
+    engine.set_start_wait(now, wait.unwrap_or(UNTIL_HOST_SERVES));
+    if let Some(wait) = wait.filter(|_| engine.sole_election_at().is_some()) {
+        tracing::info!(
+            name: "raft.start_wait", node = %id,
+            "this node is the only voter, and leads in {wait:?} unless a larger cluster calls it"
+        );
+    }
 }
 
 /// Passes on that the state machine avoids a replay. Its `sessions` may say so through a wrapper that omits that method.

@@ -392,6 +392,7 @@ impl<C: TypeConfig> Raft<C> {
     /// Sends a request to the engine and awaits its reply.
     pub(super) async fn call_engine(&self, input: Input<C>) -> Result<Reply<C>, Fatal> {
         let (name, awaited) = match input {
+            Input::Initialize { ref nodes, .. } if nodes.len() == 1 => ("the bootstrap", Awaited::StartWait),
             Input::Initialize { .. } => ("the bootstrap", Awaited::Handshake),
             Input::ChangeMembership { .. } => ("a membership change", Awaited::Cluster),
             Input::BuildSnapshot { .. } => ("a snapshot", Awaited::Stores),

@@ -127,6 +127,8 @@ pub(crate) enum Awaited<C: TypeConfig> {
     Learner(C::NodeId),
     /// The responses of the nodes of a new cluster.
     Handshake,
+    /// The end of the start wait.
+    StartWait,
     /// The state digests of the members.
     Digests,
     /// A call of this node's own stores.
