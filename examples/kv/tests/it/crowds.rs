@@ -32,7 +32,12 @@ static ELECTION_MS: LazyLock<String> =
 
 /// Returns the `kv serve` arguments for these tests, followed by `extra`.
 fn serve_args<'a>(extra: &[&'a str]) -> Vec<&'a str> {
-    [&["--election-timeout-ms", ELECTION_MS.as_str(), "--metrics", "127.0.0.1:0"], extra].concat()
+    [&["--election-timeout-ms", ELECTION_MS.as_str()], &single_args(extra)[..]].concat()
+}
+
+/// Those for a single node, which holds no elections.
+fn single_args<'a>(extra: &[&'a str]) -> Vec<&'a str> {
+    [&["--metrics", "127.0.0.1:0"], extra].concat()
 }
 
 const MIB: usize = 1 << 20;
@@ -198,7 +203,7 @@ async fn unread_scans_are_aborted_and_free_their_slots() {
 /// The file must not keep growing for as long as the client stays connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn state_file_stops_growing_after_unread_scan_is_aborted() {
-    let cluster = Cluster::start(1, &serve_args(&["--scan-seconds", "1"]));
+    let cluster = Cluster::start(1, &single_args(&["--scan-seconds", "1"]));
     let leader = Leader::of(&cluster);
     leader.put_large_values().await;
     let mut node = KvClient::new(leader.channel().await);
@@ -225,7 +230,7 @@ async fn state_file_stops_growing_after_unread_scan_is_aborted() {
 /// names the last key, so that the client can resume.
 #[tokio::test(flavor = "multi_thread")]
 async fn timed_out_scan_reports_last_key() {
-    let cluster = Cluster::start(1, &serve_args(&["--scan-seconds", "0.5"]));
+    let cluster = Cluster::start(1, &single_args(&["--scan-seconds", "0.5"]));
     let leader = Leader::of(&cluster);
     leader.put_large_values().await;
     let mut node = KvClient::new(leader.channel().await);
@@ -285,7 +290,7 @@ async fn stalled_client_blocks_no_writes_and_is_disconnected() {
 /// Otherwise a short request that deletes 10,000 values of 1 MB would get a 10 GB response.
 #[tokio::test(flavor = "multi_thread")]
 async fn batch_response_omits_large_previous_values() {
-    let cluster = Cluster::start(1, &serve_args(&[]));
+    let cluster = Cluster::start(1, &single_args(&[]));
     let leader = Leader::of(&cluster);
     leader.put_large_values().await;
     let deletes =

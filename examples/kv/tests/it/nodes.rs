@@ -7,6 +7,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openconsensus_harness::{Child, Process, Signal, SmallDisk, free_addresses, poll_blocking, send_signal};
@@ -133,13 +134,23 @@ pub(crate) struct Node {
     pub ready: String,
     process: Process,
     disk: Option<SmallDisk>,
+    /// Whether the latest command that named its cluster had an `--init` with no other node.
+    is_alone: AtomicBool,
 }
 
 impl Node {
     pub(crate) fn new(directory: &Path, id: u64) -> Self {
         let dir = directory.join(format!("node{id}"));
         let process = Process::new(Path::new(KV), directory.join(format!("node{id}.log")));
-        Self { id, address: free_address(), dir, ready: String::new(), process, disk: None }
+        Self {
+            id,
+            address: free_address(),
+            dir,
+            ready: String::new(),
+            process,
+            disk: None,
+            is_alone: AtomicBool::new(false),
+        }
     }
 
     /// Mounts a disk of `mib` MiB as the data directory, which must not exist yet.
@@ -159,8 +170,13 @@ impl Node {
         if !extra.contains(&"--log-segment-bytes") {
             args.extend(["--log-segment-bytes", "262144"]);
         }
-        // Default to a long election timeout, so that a busy machine does not cause unintended elections.
-        if !extra.contains(&"--election-timeout-ms") {
+        if let Some(at) = extra.iter().position(|arg| ["--init", "--join", "--peers"].contains(arg)) {
+            let is_alone = extra[at] == "--init" && extra.get(at + 1).is_some_and(|list| !list.contains(','));
+            self.is_alone.store(is_alone, Ordering::Relaxed);
+        }
+        // Default to a long election timeout, so that a busy machine does not cause unintended elections. A single node has none,
+        // and would only prolong its start wait.
+        if !extra.contains(&"--election-timeout-ms") && !self.is_alone.load(Ordering::Relaxed) {
             args.extend(["--election-timeout-ms", "2000"]);
         }
         args.iter().chain(extra).map(|arg| (*arg).to_owned()).collect()

@@ -12,6 +12,8 @@ use crate::program::{ACQUIRE, DEADLINE, Program, SMALL, golden, until};
 /// The addresses that `record-data` stored in the memberships.
 const ADDRESSES: [&str; 3] = ["127.0.0.1:19471", "127.0.0.1:19472", "127.0.0.1:19473"];
 const ADDRESS: &str = ADDRESSES[0];
+/// A single host holds no elections, and a short timeout shortens its start wait.
+const SINGLE_HOST: &str = "1 --election-timeout-ms 150";
 /// Oldest first.
 const RELEASES: [&str; 9] =
     ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
@@ -60,7 +62,7 @@ async fn released_data_opens_intact() {
         }
         let shards = Program::from_env("SHARDS", directory.path());
         for name in ["shards-sigterm", "shards-sigkill"] {
-            check(&shards, name, "1", "--hosts", &expected).await;
+            check(&shards, name, SINGLE_HOST, "--hosts", &expected).await;
         }
     }
 }
@@ -157,7 +159,7 @@ async fn check_deployment(release: &str) {
     shards
         .run(&format!("recover shards-host-1 shards-host-2 --data-dir recovered --address {ADDRESS}"))
         .await;
-    check(&shards, "recovered", "1", "--hosts", &expected).await;
+    check(&shards, "recovered", SINGLE_HOST, "--hosts", &expected).await;
 
     let mut empty = shards.serve("restored", &format!("1 --listen {ADDRESS}")).await;
     shards.run(&format!("restore shards-backup --hosts {ADDRESS}")).await;
