@@ -18,6 +18,7 @@ use crate::Store;
 use crate::process::outcome::{Failure, Result};
 use crate::store::{Identity, StoreOptions};
 
+#[expect(clippy::large_enum_variant, reason = "clippy takes the generic stores for empty")]
 pub(super) enum Stores<S: Store> {
     Full(S::Log, S::StateMachine),
     Witness(witness::Stores<S>),

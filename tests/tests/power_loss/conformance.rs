@@ -61,7 +61,7 @@ impl OpenStateMachine<Kv> for Parts<Options> {
 
     async fn open(&self, disk: &Disk) -> io::Result<RedbState> {
         let [state, snapshots] = ["state.redb", "snapshots"].map(|name| disk.path().join(name));
-        Ok(RedbState::open_with(state, snapshots, &identity(), KvApplication, &self.0)?)
+        Ok(RedbState::open_with_codec(state, snapshots, &identity(), KvApplication, PostcardCodec, &self.0)?)
     }
 
     async fn contents(&self, machine: &mut RedbState) -> io::Result<Vec<u8>> {

@@ -30,12 +30,13 @@ impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for HardState<C> {
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
-        let mut state = Self::default();
-        state.term = Field::<C, K, _>::take(bytes)?;
-        state.voted_for = Field::<C, K, _>::take(bytes)?;
-        state.commit = Field::<C, K, _>::take(bytes)?;
-        state.store = Field::<C, K, _>::take(bytes)?;
-        Ok(state)
+        Ok(Self {
+            term: Field::<C, K, _>::take(bytes)?,
+            voted_for: Field::<C, K, _>::take(bytes)?,
+            commit: Field::<C, K, _>::take(bytes)?,
+            store: Field::<C, K, _>::take(bytes)?,
+            ..Self::default()
+        })
     }
 }
 
