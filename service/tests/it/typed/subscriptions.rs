@@ -166,9 +166,9 @@ async fn subscriber_that_has_missed_no_command_resumes_after_a_graceful_restart(
     client.write(&add("a", 1)).await.unwrap();
     let mut subscription = client.subscribe(0).await.unwrap();
     assert_eq!(next_response(&mut subscription).await, 1);
-    let same = MembershipChange::UpdateNodes([(node.id(), node.address().to_owned())].into());
+    let zones = MembershipChange::SetZones([(node.id(), "a".to_owned())].into());
     let before = node.raft().read().await.unwrap();
-    assert!(before < node.raft().change_membership(same, None).await.unwrap().index);
+    assert!(before < node.raft().change_membership(zones, None).await.unwrap().index);
     node.shutdown().await;
 
     let node = builders[0].start().await.unwrap();
