@@ -318,7 +318,7 @@ fn config_changes_at_runtime() {
 
     // One invalid value rejects the whole change.
     for (wrong, message) in [
-        ("heartbeat-interval-ms=1001", "allowed: 1 to 1000"),
+        ("heartbeat-interval-ms=76", "allowed: 1 to 75"),
         ("lease-drift-ppm=1000", "cannot change while the node runs"),
         ("command-bytes=10001", "restart it for longer ones"),
         ("read-timeout-ms=soon", "a whole number is expected"),

@@ -92,9 +92,10 @@ async fn node_that_an_operator_has_removed_stays_out_also_under_autopilot() {
     pods.start([3]).await;
     await_warning(&format!("it stays out until you run `member add {address}`")).await;
     assert!(pods.node(3).id() == id && pods.membership(0).nodes().len() == 3);
-    // It turns a client away at once, which then finds the members.
-    let write = ["write", r#"{"name":"a","amount":1}"#, "--endpoints", &address, "--timeout", "5"];
-    assert_eq!(run(&write).await.unwrap(), Exit::Done);
+    // Its state would never catch up.
+    let query = ["query", r#""a""#, "--local", "--endpoints", &address, "--timeout", "2"];
+    let error = run(&query).await.unwrap_err();
+    assert!(error.text.contains("it stays out until"), "{error:?}");
 
     // It returns by its old id, by its address while it still runs, and with an empty directory.
     assert!(member_add(&pods, &format!("{}={address}", id + 1)).await.is_err());
