@@ -20,7 +20,7 @@ readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
-readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-207718a}
+readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-7e23658}
 readonly RELEASE_WITHOUT_ZONES=6790a9c RELEASE_WITHOUT_READYZ=df0c0f0
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
@@ -131,10 +131,12 @@ gate_upgrade() { # Rolling upgrades and rollbacks under load, and the released d
   need_programs
   SUPERSEDED_DATA=1 step cargo test --workspace --test programs data:: -- --test-threads 1
   upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
+  mix_sqlite_with 7e23658 _a_release
   mix_sqlite_with 207718a _a_release
   mix_sqlite_with d9c9af3 _a_release
   mix_sqlite_with 5a74f3f _a_release
   mix_sqlite_with 4aa9991 mixed_with_a_release # 0.1.5, whose snapshots differ, and whose responses carry no replies
+  upgrade_from 207718a rolling::a_rolling_upgrade
   upgrade_from d9c9af3 rolling::a_rolling_upgrade
   upgrade_from 5a74f3f rolling::a_rolling_upgrade
   upgrade_from 4aa9991 rolling::a_rolling_upgrade
