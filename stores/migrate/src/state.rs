@@ -71,7 +71,9 @@ impl<C: StoredConfig> OldState<C> {
         }
         let mut file = files::private().create_new(true).open(to.join(STATE))?;
         io::copy(&mut File::open(&self.path)?, &mut file)?;
-        let database = Builder::new().set_cache_size(CACHE_BYTES).create_file(file).map_err(from_redb)?;
+        let backend = FileBackend::new(file).map_err(from_redb)?;
+        let database =
+            Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend).map_err(from_redb)?;
         let transaction = database.begin_write().map_err(from_redb)?;
         for (key, record) in records {
             transaction.open_table(META).map_err(from_redb)?.insert(key, &*record).map_err(from_redb)?;
