@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use openconsensus::{ClusterId, CodecError, LogId, PostcardCodec};
 use openconsensus_redb::StoredConfig;
 use openconsensus_redb::redb::Builder;
+use openconsensus_redb::redb::backends::FileBackend;
 use openconsensus_store_common::{Identity, OpenError, files};
 use serde::Serialize;
 
