@@ -119,10 +119,36 @@ pub struct BackupPart {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
+#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub status: ::core::option::Option<NodeStatus>,
+    /// The node's own faults, most serious first.
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<Fault>,
+    /// The conditions of `status`.
+    #[prost(message, repeated, tag = "3")]
+    pub conditions: ::prost::alloc::vec::Vec<Condition>,
+    /// Whether its state differed from that of other replicas when it was last compared. Unset if no comparison has shown that
+    /// either way since the node started.
+    #[prost(bool, optional, tag = "4")]
+    pub has_diverged: ::core::option::Option<bool>,
+    /// How far its wall clock is ahead of the log time; negative if it is earlier. Unset if unknown.
+    #[prost(sint64, optional, tag = "5")]
+    pub clock_skew_ms: ::core::option::Option<i64>,
+    /// The size of its log, state and snapshots. Unset if it could not measure them.
+    #[prost(uint64, optional, tag = "6")]
+    pub disk_bytes: ::core::option::Option<u64>,
+    /// Its wall clock, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "7")]
+    pub clock_ms: u64,
+    /// Set on a leader, once it knows its peers.
+    #[prost(message, optional, tag = "8")]
+    pub losses: ::core::option::Option<Losses>,
+    /// The election priority of each member, by id, as this node is configured.
+    #[prost(btree_map = "uint64, uint32", tag = "9")]
+    pub priorities: ::prost::alloc::collections::BTreeMap<u64, u32>,
 }
 /// A node's local view.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -218,41 +244,11 @@ pub struct NodeStatus {
     /// The first 8 digits of the cluster id; unset if the node was never a member. The response metadata has all 32.
     #[prost(string, optional, tag = "48")]
     pub cluster_id: ::core::option::Option<::prost::alloc::string::String>,
-    /// Unset on nodes of release 0.1.2 and earlier.
     #[prost(message, optional, tag = "49")]
     pub health: ::core::option::Option<NodeHealth>,
-}
-/// Extends StatusResponse.
-#[non_exhaustive]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Diagnosis {
-    #[prost(message, optional, tag = "1")]
-    pub status: ::core::option::Option<NodeStatus>,
-    /// The node's own faults, most serious first.
-    #[prost(message, repeated, tag = "2")]
-    pub faults: ::prost::alloc::vec::Vec<Fault>,
-    /// The conditions of `status`.
-    #[prost(message, repeated, tag = "3")]
-    pub conditions: ::prost::alloc::vec::Vec<Condition>,
-    /// Whether its state differed from that of other replicas when it was last compared. Unset if no comparison has shown that
-    /// either way since the node started.
-    #[prost(bool, optional, tag = "4")]
-    pub has_diverged: ::core::option::Option<bool>,
-    /// How far its wall clock is ahead of the log time; negative if it is earlier. Unset if unknown.
-    #[prost(sint64, optional, tag = "5")]
-    pub clock_skew_ms: ::core::option::Option<i64>,
-    /// The size of its log, state and snapshots. Unset if it could not measure them.
-    #[prost(uint64, optional, tag = "6")]
-    pub disk_bytes: ::core::option::Option<u64>,
-    /// Its wall clock, in milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "7")]
-    pub clock_ms: u64,
-    /// Set on a leader, once it knows its peers.
-    #[prost(message, optional, tag = "8")]
-    pub losses: ::core::option::Option<Losses>,
-    /// The election priority of each member, by id, as this node is configured. Empty before 0.1.7.
-    #[prost(btree_map = "uint64, uint32", tag = "9")]
-    pub priorities: ::prost::alloc::collections::BTreeMap<u64, u32>,
+    /// All 32 digits of its `--require-cluster-id`; unset if it is not pinned.
+    #[prost(string, optional, tag = "50")]
+    pub required_cluster_id: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// What the permanent loss of each node or zone would do now, given the members that are down or lag.
 #[non_exhaustive]
@@ -462,6 +458,9 @@ pub struct PeerStatus {
     /// Omits lag, and the reconnects of an active peer, until the peer has been unhealthy for 5 s.
     #[prost(message, optional, tag = "12")]
     pub health: ::core::option::Option<NodeHealth>,
+    /// It has kept responding, on a connection that it has opened itself, although the leader cannot connect to it.
+    #[prost(bool, tag = "13")]
+    pub is_inbound_only: bool,
 }
 /// The last connection error of a peer.
 #[derive(serde::Serialize, serde::Deserialize)]

@@ -59,7 +59,7 @@ pub use program::{Command, GlobalArgs, main, main_with, main_with_store};
 pub use recover::{RecoverArgs, recover};
 pub use serve::ServeArgs;
 #[doc(hidden)]
-pub use status::{StatusArgs, status, table};
+pub use status::{StatusArgs, status};
 pub use tls::TlsArgs;
 pub use values::parse;
 #[doc(hidden)]

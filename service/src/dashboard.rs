@@ -13,7 +13,7 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::Profile;
-use crate::client::status::{Report, cluster_status};
+use crate::client::status::{Writes, cluster_status, cluster_status_at};
 use crate::client::{Admin, ClientError, ClientOptions, Connection};
 use crate::http::{Latest, Pages, Port, Reply, Telling, reply, text};
 use attention::{Warning, warnings};
@@ -23,7 +23,7 @@ pub use timeline::Timeline;
 const PAGE: &str = include_str!("dashboard/page.html");
 const INDEX: &str = "the page is at /, and its data at /cluster.json\n";
 
-/// How long a node may take to send its status.
+/// How long a node may take to send its status. The page counts on it: see `STALE_MS` there.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a host that is not a node polls for the leader.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,6 +46,7 @@ struct View<'a> {
     host: &'a str,
     #[serde(flatten)]
     cluster: serde_json::Value,
+    writes: &'a Writes,
     attention: Vec<Warning<'a>>,
     /// Newest first.
     events: Vec<Event>,
@@ -93,11 +94,16 @@ impl Dashboard {
     }
 
     async fn data(&self) -> Result<String, ClientError> {
-        let cluster = Report::collect(&self.client, STATUS_TIMEOUT).await?;
+        let cluster = match self.client.endpoints() {
+            [node] => cluster_status_at(&self.client, node).await?,
+            _ => cluster_status(&self.client, STATUS_TIMEOUT).await?,
+        };
+        let writes = cluster.writes();
         let view = View {
             host: &self.host,
             cluster: cluster.to_json(),
-            attention: warnings(&cluster, &self.alerts),
+            writes: &writes,
+            attention: warnings(&cluster, &writes, &self.alerts),
             events: self.timeline.events(),
         };
         Ok(serde_json::json!(view).to_string())

@@ -1,14 +1,10 @@
 //! The names by which a program is known to operators and clients.
 
-use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
-
 /// The name and version of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {
     pub(crate) name: &'static str,
     pub(crate) version: &'static str,
-    pub(crate) admin_service: &'static str,
-    pub(crate) forward_key: &'static str,
 }
 
 impl Profile {
@@ -28,14 +24,7 @@ impl Profile {
             rest = tail;
         }
         assert!(rest.is_empty(), "the name of a program may have only lowercase letters, digits and hyphens");
-        Self { name, version, admin_service: ADMIN_SERVICE, forward_key: FORWARD_KEY }
-    }
-
-    /// For a program whose own gRPC `service` includes the calls of `admin.proto` up to `Config`, and whose clients ask for
-    /// proxying with the metadata `forward_key`. Its clients then use that service, and nodes restrict it like the standard one.
-    #[must_use]
-    pub const fn with_own_admin_service(self, service: &'static str, forward_key: &'static str) -> Self {
-        Self { admin_service: service, forward_key, ..self }
+        Self { name, version }
     }
 
     /// The name of the program.

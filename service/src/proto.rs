@@ -73,7 +73,7 @@ macro_rules! infallible {
     };
 }
 
-infallible!(Diagnosis, Session, StatusResponse, ZonesResponse);
+infallible!(Session, StatusResponse, ZonesResponse);
 
 impl Fault {
     /// The name of the fault of a node that serves no clients because it sees another cluster.

@@ -15,11 +15,11 @@ from typing import TypeVar
 import grpc
 
 import kv_pb2 as pb
+from admin_pb2 import StatusRequest
+from admin_pb2_grpc import AdminStub
 from kv_pb2_grpc import KvStub
 
 CLUSTER_ID = "openconsensus-cluster-id"
-# Deprecated: an attempt now lasts until the deadline of its call.
-ATTEMPT_SECONDS = 5.0
 # While a write waits, the client checks at this interval for a new term.
 PROBE_SECONDS = 0.25
 # A retry with less time would likely time out, and so make the outcome of a rejected write unknown.
@@ -66,7 +66,7 @@ class Client:
 
     def __init__(self, channel: grpc.Channel, cluster_id: str | None = None, timeout: float = 30) -> None:
         self._kv, self._process = KvStub(channel), (os.getpid(), len(_forks))
-        self._timeout = timeout
+        self._admin, self._timeout = AdminStub(channel), timeout
         session, call = self._stub.BeginSession.with_call(pb.BeginSessionRequest(), timeout=timeout)
         # A write takes a session for itself: of two with one session and number, a node applies only one.
         self._idle_sessions = [session]
@@ -107,10 +107,11 @@ class Client:
 
     def watch(self, start: str, end: str | None, after: int | None = None) -> Iterator[pb.ChangedEntry]:
         """Ends only with an exception. Resume with the last entry's index and the same cluster id."""
+        stub = self._stub
         if after and after < self._first_index:
             self._check_not_restored(after)
         request = pb.WatchRequest(start=start, end=end, after=after)
-        for response in self._stub.Watch(request, metadata=self._metadata):
+        for response in stub.Watch(request, metadata=self._metadata):
             check(response)
             for entry in response.entries:
                 self._first_index = min(self._first_index, entry.index)
@@ -119,7 +120,7 @@ class Client:
 
     def _check_not_restored(self, after: int) -> None:
         """A restored cluster reuses the indexes after its backup, for other changes."""
-        status = self._stub.Status(pb.StatusRequest(), self._timeout, self._metadata[:1]).status
+        status = self._admin.Status(StatusRequest(), self._timeout, self._metadata[:1]).status
         if status.term >= RESTORED_TERM_MIN:
             text = (
                 f"this cluster was restored or recovered, so index {after} may be from its predecessor: "
@@ -151,7 +152,7 @@ class Client:
 
     def _probe(self) -> None:
         with contextlib.suppress(grpc.RpcError):
-            self._term = self._stub.Status(pb.StatusRequest(), PROBE_SECONDS, self._metadata[:1]).status.term
+            self._term = self._admin.Status(StatusRequest(), PROBE_SECONDS, self._metadata[:1]).status.term
 
     def _call(
         self, attempt: Callable[[float], Response], deadline: float, is_write: bool = False

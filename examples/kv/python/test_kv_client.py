@@ -19,8 +19,9 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 import kv_pb2 as pb
+from admin_pb2 import BackupRequest, StatusRequest
+from admin_pb2_grpc import AdminStub
 from kv_client import CLUSTER_ID, Client, KvError
-from kv_pb2_grpc import KvStub
 
 TIMEOUT = 60
 
@@ -64,7 +65,7 @@ class StockClient(unittest.TestCase):
             entries = itertools.islice(client.watch("a", "d", after=0), len(pairs))
             self.assertTrue([(change.key, change.value) for one in entries for change in one.keys] == pairs)
         with self.subTest("backup"):
-            parts = KvStub(self.channel).Backup(pb.BackupRequest())
+            parts = AdminStub(self.channel).Backup(BackupRequest())
             self.assertGreater(sum(len(part.data) for part in parts), len(largest))
 
     def test_a_restored_cluster_rejects_an_index_without_its_cluster_id(self) -> None:
@@ -79,7 +80,7 @@ class StockClient(unittest.TestCase):
         put = [kv, "put", "k", "1", f"--endpoints={address}", f"--timeout={TIMEOUT}"]
         subprocess.run(put, check=True, stdout=subprocess.DEVNULL)
         channel = self.enterContext(grpc.insecure_channel(address))
-        index = KvStub(channel).Status(pb.StatusRequest()).status.last_index
+        index = AdminStub(channel).Status(StatusRequest()).status.last_index
         client = Client(channel, timeout=TIMEOUT)
         client.put("k", b"2")
         with self.assertRaisesRegex(KvError, "predecessor"):

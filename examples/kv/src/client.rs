@@ -1,6 +1,5 @@
 //! The `kv` client: key-value calls on top of the service crate's [`Admin`] and [`Connection`].
 
-mod admin;
 mod data;
 mod watch;
 mod writer;
@@ -17,13 +16,13 @@ use crate::KvProgram;
 use crate::proto;
 use crate::proto::kv_client::KvClient;
 
-pub use crate::proto::{Counters, Member, Membership, NodeStatus, PeerStatus};
 pub use data::ScanPages;
 pub use openconsensus::Freshness;
 pub use openconsensus_memstore::kv::{Command, Response};
 pub use openconsensus_service::client::{
     BackupParts, ClientError, ClientOptions, MemberChange, Parts, SnapshotTaken,
 };
+pub use openconsensus_service::proto::{Counters, Member, Membership, NodeStatus, PeerStatus};
 pub use watch::Watcher;
 pub use writer::Writer;
 

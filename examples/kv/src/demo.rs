@@ -23,16 +23,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cli_common::signals::unless_interrupted;
+use openconsensus_service::Program;
+use openconsensus_service::address::parse_port;
+use openconsensus_service::dashboard::Dashboard;
+use openconsensus_service::http::{Port, Telling};
+use openconsensus_service::process::data_dir::claim_empty;
 use tempfile::TempDir;
 
-use crate::address::parse_port;
-use crate::http::{Port, Telling};
 use crate::outcome::{Exit, Failure, Result, unless_closed};
-use crate::process::claim_empty_folder;
 use cluster::Cluster;
 use input::Input;
-use openconsensus_service::Program;
-use openconsensus_service::dashboard::Dashboard;
 use phases::Demo;
 use report::Report;
 use ui::Ui;
@@ -143,7 +143,7 @@ impl WorkDir {
     fn claim(named: Option<&std::path::Path>) -> io::Result<Self> {
         match named {
             Some(path) => {
-                claim_empty_folder(path)?;
+                claim_empty(path)?;
                 Ok(Self { path: path.to_owned(), temporary: None })
             }
             None => {

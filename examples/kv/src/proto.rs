@@ -16,13 +16,7 @@ pub(crate) use codec::LimitedCodec;
 pub use codec::OPERATIONS_MAX;
 pub use generated::*;
 pub use openconsensus_service::proto::{
-    AddMemberRequest, BackupPart, BackupRequest, BeginSessionRequest, CampaignRequest, CampaignResponse,
-    ConfigRequest, ConfigResponse, Consistency, Counters, DemoteMembersRequest, DoneResponse, Failure,
-    Fallible as Answer, Fault, ForgetLeaderRequest, Latency, Member, MemberResponse, Membership,
-    MoveMemberRequest, NodeHealth, NodeStatus, PauseRequest, PeerError, PeerStatus, PromoteMembersRequest,
-    PurgeRequest, PurgeResponse, Queues, RemoveMembersRequest, ReplaceMemberRequest, Session,
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TransferRequest, TransferResponse,
-    failure,
+    BeginSessionRequest, Consistency, Failure, Fallible as Answer, Session, failure,
 };
 
 /// The schema as an encoded `FileDescriptorSet`.

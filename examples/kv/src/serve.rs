@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::Args;
+use openconsensus_service::proto::FORWARD_KEY;
 use openconsensus_service::{NodeHandle, Service, Services, cli};
 use tokio::runtime::Runtime;
 
@@ -50,10 +51,15 @@ impl Service for KvProgram {
     const DESCRIPTORS: &'static [&'static [u8]] = &[DESCRIPTORS];
 
     fn services(node: &NodeHandle<Self>) -> Services {
-        let service =
-            KvService::with_admin(node.admin().clone(), node.reader().clone(), node.store().scan_time_max);
+        let service = KvService::new(node.admin().clone(), node.reader().clone(), node.store().scan_time_max);
         let server = KvServer::new(service).max_decoding_message_size(node.request_bytes_max());
-        node.manage(server, &["Apply", "ApplyStream"])
+        node.manage(server, &["Apply", "ApplyStream"]).intercept(|mut request, next| {
+            // `kv.proto` has a name of its own for this metadata.
+            if let Some(target) = request.headers_mut().remove("kv-forward") {
+                request.headers_mut().insert(FORWARD_KEY, target);
+            }
+            next.call(request)
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Serves `kv.proto`: the calls on keys and values here, and the administration calls through the service crate.
+//! Serves `kv.proto`: the calls on keys and values.
 
 mod changes;
 mod free_space;
@@ -7,11 +7,9 @@ mod pages;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{Freshness, Index, PostcardCodec, Raft};
+use openconsensus::{Freshness, Index, Raft};
 use openconsensus_memstore::kv::{self, Kv};
-use openconsensus_network_grpc::GrpcNetwork;
 use openconsensus_redb::kv::KvReader;
-use openconsensus_service::Program;
 use openconsensus_service::proto::in_session;
 use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
 use openconsensus_service::server::outgoing::{ResponseStream, only};
@@ -21,12 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::proto::kv_server::Kv as KvProtocol;
 use crate::proto::{self, Answer, Failure};
-use crate::settings::Settings;
-use crate::{KvProgram, legacy};
 use pages::Scans;
 
 pub use changes::Changes;
-pub use openconsensus_service::server::{DiskBytes, Guarded, Intake, NodeInfo, Outcomes};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -41,36 +36,15 @@ pub struct KvService {
 }
 
 impl KvService {
-    /// Serves `raft`. `reader` reads its state, `changes` records its changes for watches, and `scan_time_max` limits a
+    /// Serves the node of `admin`. `reader` reads its state, `changes` records its changes for watches, and `scan_time_max` limits a
     /// scan.
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    pub fn new(
-        raft: Raft<Kv>,
-        (reader, changes): (KvReader, Arc<Changes>),
-        scan_time_max: Duration,
-        network: GrpcNetwork<Kv, PostcardCodec>,
-        info: NodeInfo,
-        settings: Settings,
-    ) -> Self {
-        let admin = AdminService::new(KvProgram::PROFILE, raft, network, info, settings);
-        Self::with_admin(Arc::new(admin), (reader, changes), scan_time_max)
-    }
-
-    pub(crate) fn with_admin(
+    pub(crate) fn new(
         admin: Arc<AdminService<Kv>>,
         (reader, changes): (KvReader, Arc<Changes>),
         scan_time_max: Duration,
     ) -> Self {
         let scans = Scans::new(reader.clone(), admin.scan_limit().clone(), scan_time_max);
         Self { raft: admin.raft().clone(), reader, scans, changes, admin }
-    }
-
-    /// The counters of request outcomes.
-    pub fn outcomes(&self) -> Outcomes {
-        self.admin.outcomes().clone()
     }
 
     fn respond<A: Answer>(&self, call: &'static str, response: A) -> RpcResult<A> {
@@ -157,7 +131,6 @@ fn check_command(command: &kv::Command) -> Result<(), Failure> {
 #[async_trait::async_trait]
 impl KvProtocol for KvService {
     type ApplyStreamStream = ResponseStream<proto::ApplyResponse>;
-    type BackupStream = ResponseStream<proto::BackupPart>;
     type ScanStream = pages::Pages;
     type WatchStream = ResponseStream<proto::WatchAnswer>;
 
@@ -169,7 +142,7 @@ impl KvProtocol for KvService {
         // The request counts against the intake limit until this returns.
         let _held = RequestPermits::of(request.extensions());
         let response = apply(&self.raft, &self.admin.info().reserve, request.into_inner()).await;
-        self.respond("apply", legacy::limit(response, legacy::VALUE_BYTES_MAX))
+        self.respond("apply", response)
     }
 
     async fn apply_stream(
@@ -182,9 +155,7 @@ impl KvProtocol for KvService {
         let handle = move |request| {
             let admin = admin.clone();
             async move {
-                let budget = legacy::stream_value_bytes_max(&request);
-                let response =
-                    legacy::limit(apply(admin.raft(), &admin.info().reserve, request).await, budget);
+                let response = apply(admin.raft(), &admin.info().reserve, request).await;
                 admin.outcomes().count("apply", &response);
                 response
             }
@@ -216,14 +187,10 @@ impl KvProtocol for KvService {
         let after = self.changes.start_index(&self.raft, request.after).await;
         let response = proto::WatchAnswer { failure: after.as_ref().err().cloned(), ..Default::default() };
         self.admin.outcomes().count("watch", &response);
-        Ok(Response::new(match after {
-            Ok(after) => self.changes.watch(request, after, self.raft.clone()),
-            Err(_) => only(response),
-        }))
-    }
-
-    async fn backup(&self, request: Request<proto::BackupRequest>) -> RpcResult<Self::BackupStream> {
-        Ok(Response::new(self.admin.backup(request.into_inner()).await))
+        Ok(match after {
+            Ok(after) => self.changes.watch(request, after, self.raft.clone()).into_response(),
+            Err(_) => Response::new(only(response)),
+        })
     }
 
     async fn checksum(&self, _: Request<proto::ChecksumRequest>) -> RpcResult<proto::ChecksumResponse> {
@@ -232,87 +199,6 @@ impl KvProtocol for KvService {
             return self.respond("checksum", failed(refused("this node is a witness, which has no state")));
         }
         self.respond("checksum", self.scans.checksum().await.unwrap_or_else(failed))
-    }
-
-    async fn status(&self, _: Request<proto::StatusRequest>) -> RpcResult<proto::StatusResponse> {
-        Ok(Response::new(self.admin.status().await))
-    }
-
-    async fn add_member(
-        &self,
-        request: Request<proto::AddMemberRequest>,
-    ) -> RpcResult<proto::MemberResponse> {
-        Ok(Response::new(self.admin.add_member(request.into_inner()).await))
-    }
-
-    async fn promote_members(
-        &self,
-        request: Request<proto::PromoteMembersRequest>,
-    ) -> RpcResult<proto::MemberResponse> {
-        Ok(Response::new(self.admin.promote_members(request.into_inner()).await))
-    }
-
-    async fn remove_members(
-        &self,
-        request: Request<proto::RemoveMembersRequest>,
-    ) -> RpcResult<proto::MemberResponse> {
-        Ok(Response::new(self.admin.remove_members(request.into_inner()).await))
-    }
-
-    async fn demote_members(
-        &self,
-        request: Request<proto::DemoteMembersRequest>,
-    ) -> RpcResult<proto::MemberResponse> {
-        Ok(Response::new(self.admin.demote_members(request.into_inner()).await))
-    }
-
-    async fn move_member(
-        &self,
-        request: Request<proto::MoveMemberRequest>,
-    ) -> RpcResult<proto::MemberResponse> {
-        Ok(Response::new(self.admin.move_member(request.into_inner()).await))
-    }
-
-    async fn replace_member(
-        &self,
-        request: Request<proto::ReplaceMemberRequest>,
-    ) -> RpcResult<proto::MemberResponse> {
-        Ok(Response::new(self.admin.replace_member(request.into_inner()).await))
-    }
-
-    async fn transfer(&self, request: Request<proto::TransferRequest>) -> RpcResult<proto::TransferResponse> {
-        Ok(Response::new(self.admin.transfer(request.into_inner()).await))
-    }
-
-    async fn snapshot(&self, _: Request<proto::SnapshotRequest>) -> RpcResult<proto::SnapshotResponse> {
-        Ok(Response::new(self.admin.snapshot().await))
-    }
-
-    async fn purge(&self, request: Request<proto::PurgeRequest>) -> RpcResult<proto::PurgeResponse> {
-        Ok(Response::new(self.admin.purge(request.into_inner()).await))
-    }
-
-    async fn campaign(&self, request: Request<proto::CampaignRequest>) -> RpcResult<proto::CampaignResponse> {
-        Ok(Response::new(self.admin.campaign(request.into_inner()).await))
-    }
-
-    async fn pause_elections(&self, request: Request<proto::PauseRequest>) -> RpcResult<proto::DoneResponse> {
-        Ok(Response::new(self.admin.pause_elections(request.into_inner()).await))
-    }
-
-    async fn pause_heartbeats(
-        &self,
-        request: Request<proto::PauseRequest>,
-    ) -> RpcResult<proto::DoneResponse> {
-        Ok(Response::new(self.admin.pause_heartbeats(request.into_inner()).await))
-    }
-
-    async fn forget_leader(&self, _: Request<proto::ForgetLeaderRequest>) -> RpcResult<proto::DoneResponse> {
-        Ok(Response::new(self.admin.forget_leader().await))
-    }
-
-    async fn config(&self, request: Request<proto::ConfigRequest>) -> RpcResult<proto::ConfigResponse> {
-        Ok(Response::new(self.admin.config(request.into_inner()).await))
     }
 }
 

@@ -130,7 +130,7 @@ pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) 
     } else {
         say!("{}: {}", file.display(), backup.info())?;
         fence.warning().map_or(Ok(()), |warning| say!("{warning}"))?;
-        print_next_steps(program, &new, &target)?;
+        print_next_steps(program, &new, &target, &fence)?;
     }
     Ok(Exit::Done)
 }

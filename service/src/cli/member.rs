@@ -11,6 +11,7 @@ use super::values::trimmed;
 use crate::Program;
 use crate::address::{NodeAddress, parse_address, parse_reachable, split};
 use crate::cli::{ClientArgs, Run, parse_seconds};
+use crate::client::status::wrong_pin;
 use crate::client::{Admin, ClientError, Connection, MemberChange};
 use crate::process::outcome::{Exit, Failure, Result, say, warn};
 use crate::process::progress::Progress;
@@ -18,6 +19,9 @@ use crate::proto::Member;
 
 /// How often the progress line asks the leader about a learner.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a new node may take to tell its pin. The leader may reach a node that this client does not.
+const PIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `member`.
 #[derive(Clone, Debug, Args)]
@@ -213,6 +217,19 @@ pub(super) async fn resolve_all(admin: &Admin, members: &[MemberRef]) -> Result<
     Ok(ids)
 }
 
+/// Fails if the node at `address` is pinned to another cluster.
+async fn check_pin(admin: &Admin, address: &str) -> Result<(), ClientError> {
+    let found = Admin::from(admin.unpinned()).with_timeout(PIN_TIMEOUT).status(address).await;
+    let Some(status) = found.ok().filter(|status| status.required_cluster_id.is_some()) else {
+        return Ok(());
+    };
+    // The client learns its cluster from a response.
+    admin.member_list().await?;
+    let refusal =
+        |reason| ClientError::Refused(format!("node {} runs at {address}, but {reason}", status.id));
+    wrong_pin(admin, &status).map(refusal).map_or(Ok(()), Err)
+}
+
 /// Shows how far node `id` lags while `change` runs.
 async fn with_lag(
     admin: &Admin,
@@ -250,11 +267,15 @@ async fn with_lag(
 /// Those of the client.
 pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
     match args.command {
-        MemberCommand::Add { change, node, wait } => change.open()?.add(node, wait),
+        MemberCommand::Add { change, node, wait } => {
+            change.open()?.with_pin_check(node.1.clone(), |change| change.add(node, wait))
+        }
         MemberCommand::Promote { change, members } => change.open()?.promote(members),
         MemberCommand::Remove { change, members } => change.open()?.remove(members),
         MemberCommand::Demote { change, members } => change.open()?.demote(members),
-        MemberCommand::Replace { change, old, node, wait } => change.open()?.replace(old, node, wait),
+        MemberCommand::Replace { change, old, node, wait } => {
+            change.open()?.with_pin_check(node.address.clone(), |change| change.replace(old, node, wait))
+        }
         MemberCommand::Address { change, node } => change.open()?.set_address(node),
         MemberCommand::List { client, json } => print_members(client.admin()?, json),
     }
@@ -262,6 +283,20 @@ pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
 }
 
 impl Change {
+    /// Runs `change`, which adds the node at `address`. A node with another cluster's pin ignores the leader, as if it were down.
+    fn with_pin_check(self, address: String, change: impl FnOnce(Self) -> Run) -> Run {
+        let (admin, change) = (self.admin.clone(), change(self));
+        Box::pin(async move {
+            check_pin(&admin, &address).await?;
+            let result = change.await;
+            if result.is_err() {
+                // It may have started meanwhile.
+                check_pin(&admin, &address).await?;
+            }
+            result
+        })
+    }
+
     fn add(self, (id, address): (Option<u64>, String), wait: Option<Duration>) -> Run {
         Box::pin(async move {
             let Some(id) = id else { return self.readmit(&address, wait).await };
@@ -338,7 +373,7 @@ impl Change {
 /// Only warns, because the node may move to its new address later. A slow node gets the whole timeout.
 async fn check_address(client: &Admin, NodeAddress { id, address }: NodeAddress) {
     let member = Member { id, address, ..Member::default() };
-    let problem = match client.member_status(&member).await {
+    let problem = match client.member_status(&member).await.map(|found| found.status.unwrap_or_default()) {
         Ok(status) if client.is_member(&status, &member) => return,
         Ok(status) if status.id == id => "a node of another cluster responds there".to_owned(),
         Ok(status) => format!("node {} responds there", status.id),

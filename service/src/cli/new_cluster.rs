@@ -70,18 +70,37 @@ pub(super) fn to_json(new: &NewCluster, target: &Target) -> Value {
     })
 }
 
-pub(super) fn print_next_steps(program: &Profile, new: &NewCluster, target: &Target) -> Result<()> {
+pub(super) fn print_next_steps(
+    program: &Profile,
+    new: &NewCluster,
+    target: &Target,
+    fence: &FenceArgs,
+) -> Result<()> {
     let (name, id, address, dir) = (program.name(), new.id, &target.address, target.data_dir.display());
+    let (prefix, pin) = (program.prefix().to_uppercase(), format_id(new.cluster_id));
     let flags = format!("--cluster {} --listen {address} --data-dir {dir}", new.cluster);
-    say!(
-        "a new cluster is in {dir}. Run this command on no other node. Start this one, then add nodes with empty directories:"
-    )?;
-    say!("  {name} serve {flags} --peers {address},HOST:PORT,...")?;
-    say!("Empty nodes with the same --peers join by themselves. Or, if you assign the ids:")?;
-    say!("  {name} serve --id {id} {flags}")?;
-    say!("  {name} member add ID=HOST:PORT --endpoints {address} --wait 60, then {name} member promote ID")?;
-    say!(
-        "The cluster id has changed, so --require-cluster-id must change too. Set this on every node before its start:"
-    )?;
-    say!("  {}_REQUIRE_CLUSTER_ID={}", program.prefix().to_uppercase(), format_id(new.cluster_id))
+    let intro = format!("a new cluster is in {dir}. Run this command on no other node. Start this one");
+    if fence.no_fence {
+        // The shell may have the variables of a live cluster, which these flags override.
+        say!("{intro}, with no node of a live cluster in its --peers, and query it:")?;
+        say!("  {name} serve {flags} --peers {address} --require-cluster-id {pin}")?;
+        say!("  {name} status --endpoints {address} --cluster-id {pin}")?;
+        say!(
+            "It has an id of its own. Leave the pins of a live cluster as they are. Only the nodes of this new one get:"
+        )?;
+    } else {
+        say!("{intro}, then add nodes with empty directories:")?;
+        say!("  {name} serve {flags} --peers {address},HOST:PORT,...")?;
+        say!("Empty nodes with the same --peers join by themselves. Or, if you assign the ids:")?;
+        say!("  {name} serve --id {id} {flags}")?;
+        say!(
+            "  {name} member add ID=HOST:PORT --endpoints {address} --wait 60, then {name} member promote ID"
+        )?;
+        say!(
+            "The cluster id has changed, so the pins must change too. Set this on the pinned clients, such as this shell:"
+        )?;
+        say!("  {prefix}_CLUSTER_ID={pin}")?;
+        say!("Set this on every node before its start:")?;
+    }
+    say!("  {prefix}_REQUIRE_CLUSTER_ID={pin}")
 }

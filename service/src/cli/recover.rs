@@ -89,7 +89,7 @@ pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) 
         output["survivors"] = survey.inspections().iter().map(inspection_json).collect();
         say!("{output}")?;
     } else {
-        print_next_steps(program, &new, &target)?;
+        print_next_steps(program, &new, &target, &args.fence)?;
     }
     Ok(Exit::Done)
 }

@@ -6,14 +6,13 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::{LineStyle, Table, TableStyle};
 use openconsensus_network_grpc::cluster::format_id;
-use serde_json::Value;
 
 use super::member::list;
 use super::zones::Zones;
 use super::{ClientArgs, Run};
 use crate::Program;
 use crate::client::Admin;
-use crate::client::status::{ClusterStatus, MemberReport, Report};
+use crate::client::status::{ClusterStatus, MemberStatus, cluster_status};
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::{Losses, NodeStatus};
 
@@ -37,22 +36,23 @@ pub struct StatusArgs<P: Program> {
 ///
 /// No endpoint responds, or the endpoints belong to different clusters.
 pub async fn status<P: Program>(args: StatusArgs<P>) -> Result<Exit> {
-    print(args.client.admin()?, args.json, P::amend_status).await
+    print(args.client.admin()?, args.json).await
 }
 
-fn print(client: Admin, is_json: bool, amend: fn(Value) -> Value) -> Run {
+fn print(client: Admin, is_json: bool) -> Run {
     Box::pin(async move {
         let timeout = client.timeout().min(MEMBER_TIMEOUT);
-        let cluster = Report::collect(&client, timeout).await?;
-        let cluster_id = client.cluster_id().map(format_id);
+        let cluster = cluster_status(&client, timeout).await?;
+        // A client's pin says nothing about a node that waits to join.
+        let has_member = cluster.members.iter().any(|one| one.member.kind != "no member yet");
+        let cluster_id = client.cluster_id().filter(|_| has_member).map(format_id);
         let zones = match Zones::now(&cluster) {
-            // An earlier release does not know the call.
             None => client.with_timeout(timeout).try_zones().await.map(Zones::if_healthy),
             now => now,
         };
         let zones = zones.filter(|zones| !zones.response.zones.is_empty());
         if is_json {
-            let mut json = amend(cluster.to_json());
+            let mut json = cluster.to_json();
             json["cluster_id"] = cluster_id.into();
             if let Some(zones) = zones {
                 json["zones"] = zones.to_json();
@@ -61,7 +61,7 @@ fn print(client: Admin, is_json: bool, amend: fn(Value) -> Value) -> Run {
         } else {
             say!("{}", member_table(&cluster).trim_fmt())?;
             if let Some(id) = cluster_id {
-                say!("\ncluster id: {id}")?;
+                say!("\ncluster id: {id}\n{}", pin_line(&cluster))?;
             }
             if let Some(losses) = cluster.losses() {
                 say!("\n{}", loss_lines(losses))?;
@@ -76,7 +76,7 @@ fn print(client: Admin, is_json: bool, amend: fn(Value) -> Value) -> Run {
                 say!("{}", queue_line(status))?;
             }
             for remark in cluster.remarks() {
-                say!("{}", remark.text)?;
+                say!("{remark}")?;
             }
         }
         Ok(if cluster.is_serving() { Exit::Done } else { Exit::Negative })
@@ -88,11 +88,7 @@ pub(super) const UNDER_HEADER: TableStyle =
     TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
 
 /// The status table, with one row per member.
-pub fn table(cluster: &ClusterStatus) -> Table {
-    member_table(&cluster.clone().into())
-}
-
-fn member_table(cluster: &Report) -> Table {
+fn member_table(cluster: &ClusterStatus) -> Table {
     let mut table = Table::new();
     table.load_style(UNDER_HEADER);
     table.set_header([
@@ -113,10 +109,10 @@ fn member_table(cluster: &Report) -> Table {
     ]);
     let last = cluster.leader_status().map(|status| status.last_index);
     let lag = |applied| last.map_or("?".into(), |last| last.saturating_sub(applied).to_string());
-    for one @ MemberReport { member, status, .. } in &cluster.members {
+    for one @ MemberStatus { member, status, .. } in &cluster.members {
         let size = |bytes| match bytes {
             _ if one.is_unmeasured() => "?".into(),
-            // There is no such file, or a node of an earlier release could not measure it.
+            // There is no such file.
             0 => "-".into(),
             _ => format_bytes(bytes),
         };
@@ -146,6 +142,27 @@ fn member_table(cluster: &Report) -> Table {
         table.add_row(start.into_iter().chain(rest).chain([health.to_owned()]));
     }
     table
+}
+
+/// Which of the members that have responded are pinned to their cluster. A member with another pin does not run.
+fn pin_line(cluster: &ClusterStatus) -> String {
+    let members = cluster
+        .members
+        .iter()
+        .filter_map(|one| one.status.as_ref())
+        .filter(|status| status.cluster_id.is_some());
+    let (pinned, unpinned): (Vec<_>, Vec<_>) =
+        members.partition(|status| status.required_cluster_id.is_some());
+    let ids = |nodes: &[&NodeStatus]| match nodes {
+        [] => "no node".into(),
+        [node] => format!("node {}", node.id),
+        _ => format!("nodes {}", list(&Vec::from_iter(nodes.iter().map(|node| node.id)))),
+    };
+    match (pinned.len(), unpinned.len()) {
+        (all, _) if all == cluster.members.len() => "pinned to it: all nodes".into(),
+        (_, 0) => format!("pinned to it: {}", ids(&pinned)),
+        _ => format!("pinned to it: {}; without --require-cluster-id: {}", ids(&pinned), ids(&unpinned)),
+    }
 }
 
 /// One line for each outcome that the loss of a node would have.
@@ -211,8 +228,7 @@ fn format_bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::status::MemberStatus;
-    use crate::proto::{Diagnosis, Fault, Member, NodeHealth, PeerStatus};
+    use crate::proto::{Fault, Member, PeerStatus};
 
     fn member(id: u64, role: &str, term: u64, last: u64, applied: u64) -> MemberStatus {
         let status = NodeStatus {
@@ -224,51 +240,39 @@ mod tests {
             ..NodeStatus::default()
         };
         let member = Member { id, address: format!("h:{id}"), kind: "voter".into() };
-        MemberStatus { member, status: Some(status), error: None }
+        MemberStatus::new(member, Some(status))
     }
 
     #[test]
     fn lag_is_counted_from_the_leaders_last_entry() {
         let mut down = member(3, "follower", 0, 0, 0);
         down.status = None;
-        down.error = Some("unreachable: connection refused".into());
-        let cluster = ClusterStatus {
-            leader: Some(1),
-            members: vec![member(1, "leader", 2, 10, 10), member(2, "follower", 2, 9, 7), down],
-        };
-        let rows: Vec<Vec<String>> = table(&cluster)
+        let mut cluster =
+            ClusterStatus::new(vec![member(1, "leader", 2, 10, 10), member(2, "follower", 2, 9, 7), down]);
+        let rows: Vec<Vec<String>> = member_table(&cluster)
             .row_iter()
             .map(|row| row.cell_iter().map(|cell| cell.content()).collect())
             .collect();
         assert_eq!(rows[0][8], "0");
         assert_eq!(rows[1][8], "3");
         assert_eq!(rows[2][3], "unreachable");
-        assert_eq!(cluster.remarks(), ["node 3: unreachable: connection refused"]);
 
-        let mut cluster = cluster;
         let leader = cluster.members[0].status.as_mut().unwrap();
-        leader.peers = [2, 3].map(|id| PeerStatus { id, ..PeerStatus::default() }).to_vec();
-        assert_eq!(
-            cluster.remarks(),
-            [
-                "node 2 does not respond to the leader",
-                "node 3 does not respond to the leader: unreachable: connection refused",
-            ]
-        );
+        leader.peers = vec![PeerStatus { id: 2, ..PeerStatus::default() }];
+        assert_eq!(cluster.remarks(), ["node 2 does not respond to the leader"]);
     }
 
     #[test]
     fn unknown_size_is_not_zero_and_stopped_node_is_not_ok() {
-        let members = vec![member(1, "leader", 2, 10, 10)];
-        let mut report = Report::from(ClusterStatus { leader: Some(1), members });
-        let status = report.members[0].status.as_mut().unwrap();
-        (status.version, status.health) = ("1.2.3".into(), Some(NodeHealth::default()));
-        let cells = |report: &Report| -> Vec<String> {
+        let mut report = ClusterStatus::new(vec![member(1, "leader", 2, 10, 10)]);
+        report.members[0].status.as_mut().unwrap().version = "1.2.3".into();
+        report.members[0].details.disk_bytes = Some(0);
+        let cells = |report: &ClusterStatus| -> Vec<String> {
             member_table(report).row(0).unwrap().cell_iter().skip(10).map(|cell| cell.content()).collect()
         };
         assert_eq!(cells(&report), ["-", "-", "1.2.3", "ok"]);
 
-        report.members[0].diagnosis = Some(Diagnosis::default());
+        report.members[0].details.disk_bytes = None;
         report.members[0].status.as_mut().unwrap().fatal = Some("its disk has failed".into());
         assert_eq!(cells(&report), ["?", "?", "1.2.3", "stopped"]);
         assert!(report.to_json()["members"][0]["status"]["log_bytes"].is_null());
@@ -276,13 +280,10 @@ mod tests {
 
     #[test]
     fn leader_that_yields_to_another_cluster_is_not_serving() {
-        let mut leader = member(1, "leader", 2, 10, 10);
-        let report =
-            |one: &MemberStatus| Report::from(ClusterStatus { leader: Some(1), members: vec![one.clone()] });
-        assert!(report(&leader).is_serving());
-        let fault = Some(Fault { name: "other_cluster".into(), ..Fault::default() });
-        leader.status.as_mut().unwrap().health = Some(NodeHealth { fault, ..NodeHealth::default() });
-        assert!(!report(&leader).is_serving());
+        let mut report = ClusterStatus::new(vec![member(1, "leader", 2, 10, 10)]);
+        assert!(report.is_serving());
+        report.members[0].details.faults.push(Fault { name: "other_cluster".into(), ..Fault::default() });
+        assert!(!report.is_serving());
     }
 
     #[test]
@@ -293,14 +294,13 @@ mod tests {
                 (member(2, "follower", 2, committed, committed), member(3, role, 2, 50, 50));
             full.status.as_mut().unwrap().committed_index = committed;
             (witness.member.kind, witness.status.as_mut().unwrap().purged_index) = ("witness".into(), 20);
-            let cluster =
-                ClusterStatus { leader: (role == "leader").then_some(3), members: vec![full, witness] };
+            let cluster = ClusterStatus::new(vec![full, witness]);
             assert_eq!(
                 cluster.remarks().concat().contains("the witness 3 is stuck"),
                 is_stuck,
                 "{cluster:?}"
             );
-            assert_eq!(Report::from(cluster).is_serving(), !is_stuck);
+            assert_eq!(cluster.is_serving(), !is_stuck);
         }
     }
 
@@ -320,8 +320,8 @@ mod tests {
 
     #[test]
     fn missing_leader_is_reported() {
-        let cluster = ClusterStatus { leader: None, members: vec![member(1, "follower", 2, 10, 10)] };
+        let cluster = ClusterStatus::new(vec![member(1, "follower", 2, 10, 10)]);
         assert_eq!(cluster.remarks(), ["no leader has responded"]);
-        assert!(table(&cluster).to_string().contains('?'));
+        assert!(member_table(&cluster).to_string().contains('?'));
     }
 }

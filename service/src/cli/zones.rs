@@ -9,7 +9,7 @@ use super::status::MEMBER_TIMEOUT;
 use super::{ClientArgs, Run};
 use crate::Program;
 use crate::client::Admin;
-use crate::client::status::Report;
+use crate::client::status::{ClusterStatus, cluster_status};
 use crate::process::outcome::{Exit, Result, say};
 use crate::proto::ZonesResponse;
 
@@ -82,7 +82,7 @@ pub async fn zones<P: Program>(args: ZonesArgs<P>) -> Result<Exit> {
 fn show(admin: Admin, is_json: bool) -> Run {
     Box::pin(async move {
         let if_healthy = admin.zones().await?;
-        let cluster = Report::collect(&admin, admin.timeout().min(MEMBER_TIMEOUT)).await.ok();
+        let cluster = cluster_status(&admin, admin.timeout().min(MEMBER_TIMEOUT)).await.ok();
         let zones = cluster.as_ref().and_then(Zones::now).unwrap_or(Zones::if_healthy(if_healthy));
         say!("{}", if is_json { zones.to_json().to_string() } else { zones.describe() }).map(|()| Exit::Done)
     })
@@ -118,7 +118,7 @@ pub(super) struct Zones {
 }
 
 impl Zones {
-    pub(super) fn now(cluster: &Report) -> Option<Self> {
+    pub(super) fn now(cluster: &ClusterStatus) -> Option<Self> {
         Some(Self { response: cluster.losses()?.zones.clone()?, is_current: true })
     }
 

@@ -10,10 +10,11 @@ use prost::Message;
 use tonic::Request;
 
 use super::call::{Plan, Safety, Target};
+use super::rpc::admin_path;
 use super::{ClientError, ClientOptions, Connection, MemberChange, SnapshotTaken};
 use crate::Profile;
 use crate::address::for_clients;
-use crate::proto::{self, Diagnosis, Fallible, Member, Membership, NodeStatus, millis};
+use crate::proto::{self, Fallible, Member, Membership, NodeStatus, StatusResponse, millis};
 
 /// How long a member may take to send its status before the client also asks through an endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
@@ -63,10 +64,10 @@ impl Admin {
         method: &str,
         request: impl Message,
     ) -> Result<R, ClientError> {
-        self.unary(plan, &self.admin_path(method), Request::new(request)).await
+        self.unary(plan, &admin_path(method), Request::new(request)).await
     }
 
-    pub(super) async fn status_at(&self, plan: Plan<'_>) -> Result<proto::StatusResponse, ClientError> {
+    pub(super) async fn status_at(&self, plan: Plan<'_>) -> Result<StatusResponse, ClientError> {
         self.admin_call(plan, "Status", proto::StatusRequest {}).await
     }
 
@@ -77,8 +78,7 @@ impl Admin {
     /// `Refused` if the state machine computes no digest. Divergence is not an error: check the replicas of the response.
     pub async fn compare(&self, wait: Duration) -> Result<proto::CompareResponse, ClientError> {
         let plan = Plan { work: wait, ..self.plan(Target::Leader, Safety::LongRead) };
-        let path = format!("/{}/Compare", proto::ADMIN_SERVICE);
-        self.unary(plan, &path, Request::new(proto::CompareRequest { wait_ms: millis(wait) })).await
+        self.admin_call(plan, "Compare", proto::CompareRequest { wait_ms: millis(wait) }).await
     }
 
     /// The local status of the node at `endpoint`. It does not retry, so a node that is down is detected quickly.
@@ -158,32 +158,21 @@ impl Admin {
         let Some(leader) = members.into_iter().find(|member| Some(member.id) == leader) else {
             return Ok(status);
         };
-        let found = self.member_status(leader).await.ok().filter(|found| self.is_member(found, leader));
-        Ok(found.unwrap_or(status))
+        let found = self.member_status(leader).await.ok().and_then(|found| found.status);
+        Ok(found.filter(|found| self.is_member(found, leader)).unwrap_or(status))
     }
 
-    /// The status of `member`, directly or proxied by an endpoint. If neither reaches it, the result of the direct call.
-    pub(crate) async fn member_status(&self, member: &Member) -> Result<NodeStatus, ClientError> {
-        // A `StatusResponse` decodes as a `Diagnosis` that has only a status.
-        let status = self.ask_member(member, &self.admin_path("Status")).await?.status;
-        status.ok_or_else(|| ClientError::Failed(format!("{} responded without a status", member.address)))
-    }
-
-    /// `None` if `member` does not respond, or runs release 0.1.3 or earlier.
-    #[cfg(any(feature = "cli", feature = "dashboard"))]
-    pub(super) async fn member_diagnosis(&self, member: &Member) -> Option<Diagnosis> {
-        let diagnosis = self.ask_member(member, &format!("/{}/Diagnose", proto::ADMIN_SERVICE)).await.ok();
-        diagnosis.filter(|diagnosis| self.describes(diagnosis, member))
-    }
-
-    async fn ask_member(&self, member: &Member, path: &str) -> Result<Diagnosis, ClientError> {
+    /// The status of `member`, directly or proxied by an endpoint. If neither reaches it, the result of the direct call, which may be
+    /// from a node outside the cluster.
+    pub(crate) async fn member_status(&self, member: &Member) -> Result<StatusResponse, ClientError> {
+        let anyone = Self(self.unpinned());
         let plan = self.plan(Target::Once(&member.address), Safety::Read);
-        let direct = self.unary(plan, path, Request::new(proto::StatusRequest {})).boxed().shared();
+        let direct = anyone.status_at(plan).boxed().shared();
         let proxied = async {
             let _ = tokio::time::timeout(HEDGE_DELAY, direct.clone()).await;
-            self.ask_through_endpoint(member, path).await
+            self.ask_through_endpoint(member).await
         };
-        let verified = |found: Option<Diagnosis>| found.filter(|found| self.describes(found, member));
+        let verified = |found: Option<StatusResponse>| found.filter(|found| self.describes(found, member));
         let found = tokio::select! {
             biased;
             Some(found) = direct.clone().map(Result::ok).map(verified) => Ok(found),
@@ -197,16 +186,18 @@ impl Admin {
         found
     }
 
-    async fn ask_through_endpoint(&self, member: &Member, path: &str) -> Option<Diagnosis> {
+    async fn ask_through_endpoint(&self, member: &Member) -> Option<StatusResponse> {
         let endpoint =
             self.address_for(Target::Any).filter(|endpoint| endpoint != for_clients(&member.address))?;
         let mut request = Request::new(proto::StatusRequest {});
-        request.metadata_mut().insert(self.profile.forward_key, for_clients(&member.address).parse().ok()?);
-        self.unary(self.plan(Target::Once(&endpoint), Safety::Read), path, request).await.ok()
+        request.metadata_mut().insert(proto::FORWARD_KEY, for_clients(&member.address).parse().ok()?);
+        self.unary(self.plan(Target::Once(&endpoint), Safety::Read), &admin_path("Status"), request)
+            .await
+            .ok()
     }
 
-    fn describes(&self, diagnosis: &Diagnosis, member: &Member) -> bool {
-        diagnosis.status.as_ref().is_some_and(|status| self.is_member(status, member))
+    fn describes(&self, response: &StatusResponse, member: &Member) -> bool {
+        response.status.as_ref().is_some_and(|status| self.is_member(status, member))
     }
 
     pub(crate) fn is_member(&self, status: &NodeStatus, member: &Member) -> bool {

@@ -44,7 +44,8 @@ impl Admin {
     ) -> BoxFuture<'a, Result<BackupParts, ClientError>> {
         Box::pin(async move {
             let request = proto::BackupRequest { consistency: consistency.into() };
-            self.stream(self.plan(target, Safety::LongRead), &self.admin_path("Backup"), &request).await
+            self.stream(self.plan(target, Safety::LongRead), &super::rpc::admin_path("Backup"), &request)
+                .await
         })
     }
 }

@@ -12,7 +12,7 @@ use super::ClientOptions;
 use super::call::{Plan, Safety, Target};
 use super::connections::Connections;
 use super::identity::Identity;
-use super::lease::Stub;
+use super::lease::{Metadata, Stub};
 use super::routing::Need;
 use super::session::CurrentSession;
 use crate::Profile;
@@ -51,7 +51,7 @@ impl Connection {
         identity: Identity,
     ) -> Self {
         Self {
-            connections: Connections::new(profile, endpoints, &options, identity.pin_for(Target::Any)),
+            connections: Connections::new(endpoints, &options, identity.pin_for(Target::Any)),
             identity: identity.into(),
             retries_when_busy: false,
             session: Arc::default(),
@@ -139,7 +139,7 @@ impl Connection {
         };
         let channel = lease.detach(timeout).await?;
         let forward = matches!(target, Target::Leader).then(|| lease.forward()).flatten();
-        let metadata = self.connections.metadata(self.identity.pin_for(target), forward.as_deref());
+        let metadata = Metadata::new(self.identity.pin_for(target), forward.as_deref());
         Ok(InterceptedService::new(channel, metadata))
     }
 

@@ -25,7 +25,6 @@ use super::link::{Time, Timing, View};
 use super::routing::{Action, LinkId, Need, Outcome, Router};
 use super::runtime::Runtimes;
 use super::{ClientOptions, send_unary};
-use crate::Profile;
 use crate::address::for_clients;
 use crate::grpc::raw::decode;
 use crate::proto::{NodeStatus, StatusResponse};
@@ -42,7 +41,6 @@ pub(crate) struct Connections(Arc<Pool>);
 
 struct Pool {
     endpoints: Vec<String>,
-    profile: Profile,
     /// Only the nodes of this cluster have a view.
     pin: ClusterPin,
     timing: Timing,
@@ -73,12 +71,7 @@ impl State {
 }
 
 impl Connections {
-    pub(super) fn new(
-        profile: Profile,
-        endpoints: Vec<String>,
-        options: &ClientOptions,
-        pin: ClusterPin,
-    ) -> Self {
+    pub(super) fn new(endpoints: Vec<String>, options: &ClientOptions, pin: ClusterPin) -> Self {
         let tls = options.tls.as_ref();
         let timing = Timing {
             connect: options.connect_timeout.min(TIMEOUT_MAX),
@@ -90,7 +83,6 @@ impl Connections {
         let state = State { router, wires: BTreeMap::new(), timer: None, runtimes: Runtimes::default() };
         Self(Arc::new(Pool {
             endpoints,
-            profile,
             pin,
             timing,
             dialer: tls.into_iter().fold(Dialer::default(), tls::secure_dialer),
@@ -101,10 +93,10 @@ impl Connections {
     }
 
     /// For a node that calls the client ports of other nodes.
-    pub(crate) fn between_nodes(profile: Profile, tls: Option<Tls>) -> Self {
+    pub(crate) fn between_nodes(tls: Option<Tls>) -> Self {
         // Its channels reconnect without a caller that limits the wait.
         let options = ClientOptions { tls, timeout: Duration::ZERO, ..ClientOptions::default() };
-        Self::new(profile, Vec::new(), &options, ClusterPin::default())
+        Self::new(Vec::new(), &options, ClusterPin::default())
     }
 
     /// The connection to `address`. It is opened before any request, so after an error nothing was sent.
@@ -134,10 +126,6 @@ impl Connections {
 
     pub(super) fn timing(&self) -> Timing {
         self.0.timing
-    }
-
-    pub(super) fn metadata(&self, pin: ClusterPin, forward: Option<&str>) -> Metadata {
-        Metadata::new(pin, self.0.profile.forward_key, forward)
     }
 
     pub(super) fn time(&self, instant: Instant) -> Time {
@@ -246,10 +234,10 @@ impl Connections {
         Wire::new(dial.boxed().shared(), counts)
     }
 
-    /// Calls `Status`, which every release serves without a leader.
+    /// Calls `Status`, which a node serves without a leader.
     fn probe(&self, link: LinkId, wire: Wire) -> BoxFuture<'static, ()> {
-        let (pool, metadata) = (Arc::downgrade(&self.0), self.metadata(ClusterPin::default(), None));
-        let (path, pin) = (format!("/{}/Status", self.0.profile.admin_service), self.0.pin.clone());
+        let (pool, metadata) = (Arc::downgrade(&self.0), Metadata::new(ClusterPin::default(), None));
+        let (path, pin) = (super::rpc::admin_path("Status"), self.0.pin.clone());
         Box::pin(async move {
             let call = async {
                 let node = InterceptedService::new(wire.channel().await?, metadata);

@@ -1,5 +1,6 @@
 //! Which cluster a client talks to.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -61,6 +62,16 @@ impl Connection {
             ..Identity::default()
         };
         Self::with_identity(self.profile, self.endpoints().to_vec(), self.options.clone(), identity)
+    }
+
+    /// Whether the caller has named the cluster.
+    pub(super) fn has_explicit_id(&self) -> bool {
+        self.identity.is_explicit
+    }
+
+    /// A clone for calls to single nodes, which may be outside the cluster. The caller must check who has responded.
+    pub(crate) fn unpinned(&self) -> Self {
+        Self { identity: Arc::default(), ..self.clone() }
     }
 
     /// The cluster id, once it is known.
@@ -146,7 +157,6 @@ impl Connection {
     }
 
     /// Checks that the endpoints belong to one cluster, including those that take the whole timeout to respond.
-    #[cfg(any(feature = "cli", feature = "dashboard"))]
     pub(super) async fn check_slow_endpoints(&self) -> Result<(), ClientError> {
         if self.identity.is_explicit || self.endpoints().len() < 2 {
             return Ok(());

@@ -17,6 +17,7 @@ use tonic::{Request, Status};
 use super::Connections;
 use super::link::Transfer;
 use super::routing::{LinkId, Need, Outcome, Waiting};
+use crate::proto::FORWARD_KEY;
 
 /// A connection to one node that adds the client's metadata to each request. Pass it to a generated gRPC client.
 pub type Stub = InterceptedService<Channel, Metadata>;
@@ -24,21 +25,20 @@ pub type Stub = InterceptedService<Channel, Metadata>;
 /// Adds the cluster id to requests, and asks for proxying while the leader is unreachable.
 #[derive(Clone, Debug)]
 pub struct Metadata {
-    forward_key: &'static str,
     pin: ClusterPin,
     forward: Option<AsciiMetadataValue>,
 }
 
 impl Metadata {
-    pub(super) fn new(pin: ClusterPin, forward_key: &'static str, forward: Option<&str>) -> Self {
-        Self { forward_key, pin, forward: forward.and_then(|leader| leader.parse().ok()) }
+    pub(super) fn new(pin: ClusterPin, forward: Option<&str>) -> Self {
+        Self { pin, forward: forward.and_then(|leader| leader.parse().ok()) }
     }
 }
 
 impl Interceptor for Metadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(leader) = &self.forward {
-            request.metadata_mut().insert(self.forward_key, leader.clone());
+            request.metadata_mut().insert(FORWARD_KEY, leader.clone());
         }
         self.pin.call(request)
     }
@@ -107,7 +107,7 @@ impl Lease {
         }
         let channel = self.wire.channel().await?;
         let forward = (self.need == Need::Leader).then(|| self.forward()).flatten();
-        Ok((InterceptedService::new(channel, self.connections.metadata(pin, forward.as_deref())), forward))
+        Ok((InterceptedService::new(channel, Metadata::new(pin, forward.as_deref())), forward))
     }
 
     /// Connects, for a caller that reports no outcome.

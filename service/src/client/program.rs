@@ -10,11 +10,6 @@ pub trait Program: 'static {
 
     /// Its client.
     type Client: From<Connection>;
-
-    /// Changes the output of `status --json`, for example to keep keys that scripts depend on.
-    fn amend_status(status: serde_json::Value) -> serde_json::Value {
-        status
-    }
 }
 
 impl<A: Application> Program for A {

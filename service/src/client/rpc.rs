@@ -16,7 +16,7 @@ use super::call::Plan;
 use super::parts::Parts;
 use super::{ClientError, Connection, Stub};
 use crate::grpc::raw::{RawCodec, decode};
-use crate::proto::{Failure, Fallible};
+use crate::proto::{ADMIN_SERVICE, Failure, Fallible};
 
 /// An encoded response and its failure, so that the retry loop is compiled once for all message types.
 struct Encoded {
@@ -34,12 +34,12 @@ impl Fallible for Encoded {
     }
 }
 
-impl Connection {
-    /// The path of a method of the administration protocol.
-    pub(crate) fn admin_path(&self, method: &str) -> String {
-        format!("/{}/{method}", self.profile.admin_service)
-    }
+/// The path of a method of the administration protocol.
+pub(super) fn admin_path(method: &str) -> String {
+    format!("/{ADMIN_SERVICE}/{method}")
+}
 
+impl Connection {
     /// Calls the unary method at `path`.
     pub(crate) async fn unary<R: Message + Default + Fallible>(
         &self,
@@ -88,7 +88,7 @@ impl Connection {
 
     /// Calls `BeginSession`, the cheapest method: it needs no leader or disk, and stores nothing.
     pub(super) fn ping(&self, node: Stub) -> BoxFuture<'static, Result<Response<Bytes>, Status>> {
-        let path = self.admin_path("BeginSession");
+        let path = admin_path("BeginSession");
         async move { send_unary(node, &path, Request::new(Bytes::new())).await }.boxed()
     }
 }

@@ -64,7 +64,7 @@ impl Connection {
             return Ok(session);
         }
         let client = self.until(deadline);
-        let (plan, path) = (client.plan(Target::Any, Safety::Read), self.admin_path("BeginSession"));
+        let (plan, path) = (client.plan(Target::Any, Safety::Read), super::rpc::admin_path("BeginSession"));
         let started: proto::Session =
             client.unary(plan, &path, Request::new(proto::BeginSessionRequest {})).await?;
         let session = Arc::new(SessionNumbers::new(started.into()));

@@ -3,32 +3,29 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use tonic::Request;
 
 use super::call::{Plan, Safety, Target};
 use super::{Admin, ClientError, MemberChange};
-use crate::proto::{self, ADMIN_SERVICE, MemberResponse, ZonesResponse};
+use crate::proto::{self, MemberResponse, ZonesResponse};
 
 impl Admin {
     /// The zones as the first node that responds sees them, and what the loss of each would do if all other members were healthy.
-    /// The leader's [`Diagnosis`](proto::Diagnosis) has what it would do now.
+    /// The leader's [status](proto::StatusResponse::losses) has what it would do now.
     ///
     /// # Errors
     ///
     /// See [`ClientError`].
     pub async fn zones(&self) -> Result<ZonesResponse, ClientError> {
-        self.zones_at(Plan { needs_leader: false, ..self.plan(Target::Any, Safety::Read) }).await
+        let plan = Plan { needs_leader: false, ..self.plan(Target::Any, Safety::Read) };
+        self.admin_call(plan, "Zones", proto::ZonesRequest {}).await
     }
 
     /// As [`zones`](Self::zones), with one attempt at the node that has responded last.
     #[cfg(feature = "cli")]
     pub(crate) async fn try_zones(&self) -> Option<ZonesResponse> {
         let endpoint = self.address_for(Target::Any)?;
-        self.zones_at(self.plan(Target::Once(&endpoint), Safety::Read)).await.ok()
-    }
-
-    async fn zones_at(&self, plan: Plan<'_>) -> Result<ZonesResponse, ClientError> {
-        self.unary(plan, &format!("/{ADMIN_SERVICE}/Zones"), Request::new(proto::ZonesRequest {})).await
+        let plan = self.plan(Target::Once(&endpoint), Safety::Read);
+        self.admin_call(plan, "Zones", proto::ZonesRequest {}).await.ok()
     }
 
     /// Assigns members to zones. An empty name removes the assignment. Idempotent.
@@ -51,8 +48,8 @@ impl Admin {
     }
 
     async fn change_zones(&self, method: &str, request: impl Message) -> Result<MemberChange, ClientError> {
-        let (plan, path) = (self.plan(Target::Leader, Safety::Write), format!("/{ADMIN_SERVICE}/{method}"));
-        let response: MemberResponse = self.unary(plan, &path, Request::new(request)).await?;
+        let plan = self.plan(Target::Leader, Safety::Write);
+        let response: MemberResponse = self.admin_call(plan, method, request).await?;
         Ok(MemberChange { index: response.index, note: response.note })
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::client::status::{Report, Topic};
+use crate::client::status::{ClusterStatus, Topic, Writes};
 
 /// The topics that have an alert rule, with its name. Most urgent first.
 const RULES: [(Topic, &str); 5] = [
@@ -17,17 +17,29 @@ const RULES: [(Topic, &str); 5] = [
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Warning<'a> {
     what: String,
-    /// The description of the matching alert rule, if there is one.
+    /// What to do. Usually the description of the matching alert rule.
     advice: Option<&'a str>,
 }
 
 /// The warnings about `cluster`, most urgent first.
-pub(super) fn warnings<'a>(cluster: &Report, alerts: &'a str) -> Vec<Warning<'a>> {
+pub(super) fn warnings<'a>(cluster: &ClusterStatus, writes: &Writes, alerts: &'a str) -> Vec<Warning<'a>> {
     let rule = |topic| RULES.iter().position(|(known, _)| *known == topic);
-    let mut remarks = cluster.remarks();
+    let mut remarks = cluster.remarks_with_topics();
     remarks.retain(|remark| remark.topic != Topic::Harmless);
     remarks.sort_by_key(|remark| rule(remark.topic).unwrap_or(RULES.len()));
-    let advice = |topic| advice(alerts, RULES[rule(topic)?].1);
+    // An alert's text guesses at the state of the cluster, which is known here.
+    let advice = |topic| match (topic, writes) {
+        (Topic::NoLeader, Writes::NotHere(_)) => {
+            Some("Start the nodes that are down. If they are running, check the links to them.")
+        }
+        (Topic::NoLeader, _) => Some(
+            "An election takes moments. If this lasts, start the nodes that are down, and check the links between all.",
+        ),
+        (Topic::Unreachable, Writes::No(_) | Writes::NotHere(_) | Writes::Unknown(_)) => {
+            Some("Start it, or check the link to it.")
+        }
+        _ => advice(alerts, RULES[rule(topic)?].1),
+    };
     remarks.into_iter().map(|remark| Warning { advice: advice(remark.topic), what: remark.text }).collect()
 }
 

@@ -97,6 +97,8 @@ pub(crate) struct Discovery {
     waits_for: Mutex<Option<String>>,
     /// By then, the leader of any cluster that has a member at this address has called it.
     called_by: Instant,
+    /// Until then, the node does not serve alone.
+    start_wait_end: Instant,
     started_ms: u64,
     /// The latest completed probe of each other voter.
     voters: Arc<Mutex<BTreeMap<u64, Probe>>>,
@@ -116,6 +118,8 @@ pub(super) trait Transport: Send + Sync + 'static {
     fn connects(&self, id: u64, address: String) -> BoxFuture<'static, bool>;
 
     fn rejections(&self) -> RefusedCalls;
+
+    fn reconnect_delay(&self) -> Duration;
 }
 
 impl<C: NodeTypes, K: EntryCodec<C>> Transport for GrpcNetwork<C, K> {
@@ -125,6 +129,10 @@ impl<C: NodeTypes, K: EntryCodec<C>> Transport for GrpcNetwork<C, K> {
 
     fn rejections(&self) -> RefusedCalls {
         self.refused_calls()
+    }
+
+    fn reconnect_delay(&self) -> Duration {
+        RaftNetwork::reconnect_delay(self)
     }
 }
 
@@ -163,6 +171,7 @@ impl Discovery {
             has_fixed_id: plan.id.is_some(),
             sibling_addresses: plan.sibling_addresses.clone(),
             caller: Caller::new(plan),
+            start_wait_end: Instant::now() + plan.config.start_wait(transport.reconnect_delay()),
             transport,
             gate,
             data_dir: plan.data_dir.clone(),
@@ -213,13 +222,46 @@ impl Discovery {
     pub(super) fn findings(&self) -> Findings {
         // A member's own status and its leader's explain what it waits for.
         let is_out = matches!(self.raft.latest_metrics().standing, Standing::Outsider | Standing::Removed);
-        let waits_for = self.waits_for().clone().filter(|_| is_out);
+        let waits_for = if is_out { self.reason_to_wait() } else { self.start_wait() };
         Findings {
             other_cluster: self.gate.reason(),
             conflicts: self.conflicts(),
             waits_for,
+            required_cluster: self.required_cluster.clone(),
             ..Findings::default()
         }
+    }
+
+    pub(super) fn required_cluster(&self) -> Option<&str> {
+        self.required_cluster.as_deref()
+    }
+
+    /// Why the node is not a member that has caught up, if it knows.
+    pub(super) fn reason_to_wait(&self) -> Option<String> {
+        let found = self.waits_for().clone();
+        found.or_else(|| self.start_wait()).or_else(|| {
+            let metrics = self.raft.latest_metrics();
+            let required = self.required_cluster().filter(|_| metrics.standing == Standing::Outsider)?;
+            Some(format!("it waits to be added, and joins only cluster {required}, its --require-cluster-id"))
+        })
+    }
+
+    /// Describes the start wait, while it keeps the node from serving alone.
+    fn start_wait(&self) -> Option<String> {
+        let (left, metrics) =
+            (self.start_wait_end.checked_duration_since(Instant::now())?, self.raft.latest_metrics());
+        let membership = &metrics.membership.membership;
+        let is_alone = if membership.is_empty() {
+            self.founds_alone.is_some()
+        } else {
+            membership.voters().iter().eq([&metrics.id]) && !membership.is_joint()
+        };
+        (is_alone && metrics.leader.is_none()).then(|| {
+            format!(
+                "it is in its start wait, and serves alone in {:.1} s unless a larger cluster calls it",
+                left.as_secs_f64()
+            )
+        })
     }
 
     pub(super) fn waits_for(&self) -> MutexGuard<'_, Option<String>> {

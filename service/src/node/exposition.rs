@@ -80,6 +80,7 @@ impl Exposition {
             exporter.record_all(&metrics, &raft.health(), raft.has_diverged(), raft.clock_skew_ms())
         });
         self.usage.add_to(&mut scrape, metrics.id, disk);
+        self.usage.add_pin(&mut scrape, metrics.id, self.discovery.required_cluster());
         scrape
     }
 

@@ -85,7 +85,7 @@ pub(super) fn run(
         expected,
         own: address.to_owned(),
         guard,
-        connections: Connections::between_nodes(plan.profile, plan.tls.clone()),
+        connections: Connections::between_nodes(plan.tls.clone()),
     };
     let (dir, inherits) = (plan.data_dir.clone(), matches!(plan.origin, Origin::Peers(_) | Origin::Joins));
     let addresses = [vec![address.to_owned()], plan.peers()].concat();

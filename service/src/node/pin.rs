@@ -19,6 +19,16 @@ use crate::server::AnyRaft;
 
 type Tasks = Vec<BoxFuture<'static, ()>>;
 
+/// Also says that there is no pin, because a misspelt variable has no other effect.
+pub(super) fn log(plan: &Plan) {
+    match plan.required_cluster.map(format_id) {
+        Some(id) => tracing::info!("this node is pinned to cluster {id}"),
+        None => tracing::info!(
+            "this node is not pinned: in production, set --require-cluster-id once the cluster exists"
+        ),
+    }
+}
+
 /// Tokio's runtime, which runs no task of a pinned node until [`admit`](Self::admit) has checked its directory.
 ///
 /// Only Raft's start reads the membership, and a store may be loaded only once. If its tasks ran meanwhile, a sole

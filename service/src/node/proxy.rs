@@ -18,7 +18,6 @@ use tonic::server::NamedService;
 use tonic::transport::Channel;
 
 use super::plan::Plan;
-use crate::Profile;
 use crate::address::{NodeList, for_clients, split};
 use crate::client::{Connections, describe, is_not_sent};
 use crate::proto::{ADMIN_SERVICE, FORWARD_KEY};
@@ -36,7 +35,6 @@ pub(super) struct Proxy<S> {
 /// The connections to the other members, shared by all services.
 pub(super) struct Upstream {
     raft: AnyRaft,
-    profile: Profile,
     overrides: NodeList,
     connections: Connections,
 }
@@ -81,8 +79,8 @@ where
 
 impl Upstream {
     pub(super) fn new(raft: AnyRaft, plan: &Plan) -> Arc<Self> {
-        let connections = Connections::between_nodes(plan.profile, plan.tls.clone());
-        Arc::new(Self { raft, profile: plan.profile, overrides: plan.peer_via.clone(), connections })
+        let connections = Connections::between_nodes(plan.tls.clone());
+        Arc::new(Self { raft, overrides: plan.peer_via.clone(), connections })
     }
 
     fn channel<'a>(&'a self, id: u64, address: &'a str) -> BoxFuture<'a, Option<Channel>> {
@@ -123,19 +121,17 @@ impl Upstream {
 
     /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one hop at most.
     fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<(u64, String)> {
-        let [standard, own] =
-            [FORWARD_KEY, self.profile.forward_key].map(|key| request.headers_mut().remove(key));
-        let wanted = standard.or(own)?;
+        let wanted = request.headers_mut().remove(FORWARD_KEY)?;
         let metrics = self.raft.latest_metrics();
         let membership = &metrics.membership.membership;
         let (id, address) = membership.nodes().iter().find(|(id, address)| {
             wanted == for_clients(address) || wanted == "leader" && metrics.leader == Some(**id)
         })?;
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-        let is_admin_service = [ADMIN_SERVICE, self.profile.admin_service].contains(&service);
+        let is_admin_service = service == ADMIN_SERVICE;
         let needs_leader = leader_only.contains(&method) || is_admin_service && LEADER_ONLY.contains(&method);
-        let is_eligible = is_admin_service && matches!(method, "Status" | "Diagnose")
-            || needs_leader && metrics.leader == Some(*id);
+        let is_eligible =
+            is_admin_service && method == "Status" || needs_leader && metrics.leader == Some(*id);
         if *id == metrics.id || !is_eligible {
             return None;
         }

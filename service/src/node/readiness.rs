@@ -65,7 +65,7 @@ impl Health {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Route {
     Readyz,
-    /// The deprecated `/ready`, which also lets an ordered start go on.
+    /// `/ready`, which also lets an ordered start go on.
     Ready,
 }
 
@@ -95,8 +95,7 @@ pub(super) async fn check_ready(
     let ready = if is_current == Ok(true) {
         discovery.check_ready(route, links, deadline).await
     } else {
-        let reason =
-            discovery.waits_for().clone().unwrap_or_else(|| "see `status` and the node's log".into());
+        let reason = discovery.reason_to_wait().unwrap_or_else(|| "see `status` and the node's log".into());
         Err(format!("no leader confirms that the node has caught up: {reason}"))
     };
     match ready {

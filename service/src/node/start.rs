@@ -24,7 +24,7 @@ use super::readiness::Health;
 use super::usage::Usage;
 use super::{
     Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, alone, compare, disk_full,
-    fencing, initialize, leader, moved, priorities, retired, stores, witness, zone,
+    fencing, initialize, leader, moved, pin, priorities, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
@@ -35,10 +35,11 @@ use crate::{NodeTypes, Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
     let plan = &builder.plan;
+    pin::log(plan);
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
     let targets = check_markers(plan).and_then(|()| fencing::Targets::load(&plan.data_dir))?;
-    let bind = || Ports::bind(plan, |path| access::is_exempt_from_limit(&P::PROFILE, path));
+    let bind = || Ports::bind(plan, access::is_exempt_from_limit);
     let ports = if is_restored(plan, &targets)? { None } else { Some(bind().await?) };
     let (metrics, dashboard) = bind_pages(plan).await?;
 
@@ -206,7 +207,7 @@ fn client_services<P: Service>(
     if discovery.has_gate() {
         let gate = gate.clone();
         services = services.intercept(move |request, next| {
-            let is_exempt = access::is_for_operators(&P::PROFILE, request.uri().path());
+            let is_exempt = access::is_for_operators(request.uri().path());
             if is_exempt { next.call(request) } else { gate.pass(request, next) }
         });
     }

@@ -83,6 +83,13 @@ impl Usage {
         }
     }
 
+    /// Adds whether the node is pinned, and to which cluster.
+    pub(super) fn add_pin(&self, scrape: &mut Scrape, node: u64, required: Option<&str>) {
+        let labels = [("node", &*node.to_string()), ("cluster_id", required.unwrap_or_default())];
+        let help = "1, with the id, if the node runs with --require-cluster-id, else 0";
+        scrape.gauge(&self.name("pinned"), help, &labels, required.is_some().into());
+    }
+
     fn name(&self, suffix: &str) -> String {
         format!("{}_{suffix}", self.profile.prefix())
     }

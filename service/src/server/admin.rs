@@ -38,7 +38,7 @@ pub(crate) const LEADER_ONLY: &[&str] = &[
     "SetCommitZones",
 ];
 
-/// The methods that need an admin certificate: all but `BeginSession`, `Status`, `Diagnose` and `Zones`.
+/// The methods that need an admin certificate: all but `BeginSession`, `Status` and `Zones`.
 pub(crate) const RESTRICTED: &[&str] = &[
     "Backup",
     "Compare",
@@ -82,7 +82,7 @@ impl<C: NodeTypes, K: EntryCodec<C>> NetworkStatus for GrpcNetwork<C, K> {
 pub(crate) struct AdminCalls {
     profile: Profile,
     raft: AnyRaft,
-    network: Box<dyn NetworkStatus>,
+    network: Arc<dyn NetworkStatus>,
     pub(super) info: NodeInfo,
     layout: Layout,
     settings: Settings,
@@ -102,8 +102,9 @@ impl AdminCalls {
         info: NodeInfo,
         settings: Settings,
     ) -> Self {
+        let network = Arc::<dyn NetworkStatus>::from(network);
         Self {
-            health: HealthTracker::start(raft.clone()),
+            health: HealthTracker::start(raft.clone(), network.clone()),
             profile,
             raft,
             network,
@@ -162,7 +163,7 @@ impl AdminCalls {
         self.raft.new_session().into()
     }
 
-    pub(super) async fn backup(&self, request: proto::BackupRequest) -> ResponseStream<proto::BackupPart> {
+    async fn backup(&self, request: proto::BackupRequest) -> ResponseStream<proto::BackupPart> {
         let freshness = request.consistency().into();
         let started =
             backup::send(&self.raft, &self.scan_limit, &self.profile, &self.info.cluster, freshness).await;
@@ -171,18 +172,14 @@ impl AdminCalls {
         started.unwrap_or_else(|_| only(part))
     }
 
-    pub(super) async fn compare(&self, request: proto::CompareRequest) -> proto::CompareResponse {
+    async fn compare(&self, request: proto::CompareRequest) -> proto::CompareResponse {
         let compared = self.raft.compare_replicas(Duration::from_millis(request.wait_ms)).await;
         let failed = |failure| proto::CompareResponse { failure: Some(failure), ..Default::default() };
         self.counted("compare", compared.unwrap_or_else(failed))
     }
 
-    pub(super) async fn status(&self) -> proto::StatusResponse {
-        proto::StatusResponse { status: self.diagnose().await.status }
-    }
-
-    fn diagnose(&self) -> BoxFuture<'_, proto::Diagnosis> {
-        Box::pin(status::diagnose(Sources {
+    fn status(&self) -> BoxFuture<'_, proto::StatusResponse> {
+        Box::pin(status::status(Sources {
             raft: &self.raft,
             health: &self.health,
             info: &self.info,
@@ -194,7 +191,7 @@ impl AdminCalls {
         }))
     }
 
-    pub(super) async fn add_member(&self, request: proto::AddMemberRequest) -> proto::MemberResponse {
+    async fn add_member(&self, request: proto::AddMemberRequest) -> proto::MemberResponse {
         let proto::AddMemberRequest { id, address, wait_ms } = request;
         if let Err(failure) = self.check_newcomer(&address) {
             return self
@@ -204,25 +201,22 @@ impl AdminCalls {
         self.counted("member", member_response(self.raft.add_learner(id, address, wait).await))
     }
 
-    pub(super) async fn promote_members(
-        &self,
-        request: proto::PromoteMembersRequest,
-    ) -> proto::MemberResponse {
+    async fn promote_members(&self, request: proto::PromoteMembersRequest) -> proto::MemberResponse {
         let ids = request.ids.into_iter().collect();
         self.change(MembershipChange::Promote(ids)).await
     }
 
-    pub(super) async fn remove_members(&self, request: proto::RemoveMembersRequest) -> proto::MemberResponse {
+    async fn remove_members(&self, request: proto::RemoveMembersRequest) -> proto::MemberResponse {
         let ids = request.ids.into_iter().collect();
         self.change(MembershipChange::Remove(ids)).await
     }
 
-    pub(super) async fn demote_members(&self, request: proto::DemoteMembersRequest) -> proto::MemberResponse {
+    async fn demote_members(&self, request: proto::DemoteMembersRequest) -> proto::MemberResponse {
         let ids = request.ids.into_iter().collect();
         self.change(MembershipChange::Demote(ids)).await
     }
 
-    pub(super) async fn move_member(&self, request: proto::MoveMemberRequest) -> proto::MemberResponse {
+    async fn move_member(&self, request: proto::MoveMemberRequest) -> proto::MemberResponse {
         let proto::MoveMemberRequest { id, address } = request;
         if let Err(failure) = check_address(&address) {
             return self
@@ -231,7 +225,7 @@ impl AdminCalls {
         self.change(MembershipChange::UpdateNodes([(id, address)].into())).await
     }
 
-    pub(super) async fn replace_member(&self, request: proto::ReplaceMemberRequest) -> proto::MemberResponse {
+    async fn replace_member(&self, request: proto::ReplaceMemberRequest) -> proto::MemberResponse {
         let proto::ReplaceMemberRequest { old, id, address, wait_ms } = request;
         if let Err(failure) = self.check_newcomer(&address) {
             return self
@@ -241,23 +235,20 @@ impl AdminCalls {
         self.counted("member", member_response(self.raft.replace(old, id, address, wait).await))
     }
 
-    pub(super) fn zones(&self) -> proto::ZonesResponse {
+    fn zones(&self) -> proto::ZonesResponse {
         let membership = &self.raft.latest_metrics().membership.membership;
         status::zones(membership, |zone| membership.zone_loss(zone))
     }
 
-    pub(super) async fn set_zones(&self, request: proto::SetZonesRequest) -> proto::MemberResponse {
+    async fn set_zones(&self, request: proto::SetZonesRequest) -> proto::MemberResponse {
         self.change_zones(MembershipChange::SetZones(request.zones)).await
     }
 
-    pub(super) async fn set_commit_zones(
-        &self,
-        request: proto::SetCommitZonesRequest,
-    ) -> proto::MemberResponse {
+    async fn set_commit_zones(&self, request: proto::SetCommitZonesRequest) -> proto::MemberResponse {
         self.change_zones(MembershipChange::SetCommitZones(request.commit_zones)).await
     }
 
-    pub(super) async fn transfer(&self, request: proto::TransferRequest) -> proto::TransferResponse {
+    async fn transfer(&self, request: proto::TransferRequest) -> proto::TransferResponse {
         let response = match self.raft.transfer_leadership(request.target).await {
             Ok(leader) => proto::TransferResponse { failure: None, leader },
             Err(failure) => proto::TransferResponse { failure: Some(failure), leader: 0 },
@@ -265,7 +256,7 @@ impl AdminCalls {
         self.counted("transfer", response)
     }
 
-    pub(super) async fn snapshot(&self) -> proto::SnapshotResponse {
+    async fn snapshot(&self) -> proto::SnapshotResponse {
         let response = match self.raft.snapshot().await {
             Ok(meta) => {
                 let (index, term) = (meta.last.index, meta.last.term);
@@ -278,7 +269,7 @@ impl AdminCalls {
         self.counted("snapshot", response)
     }
 
-    pub(super) async fn purge(&self, request: proto::PurgeRequest) -> proto::PurgeResponse {
+    async fn purge(&self, request: proto::PurgeRequest) -> proto::PurgeResponse {
         let response = match control::purge(&self.raft, request.upto).await {
             Ok(purged) => proto::PurgeResponse { failure: None, index: purged.index, term: purged.term },
             Err(failure) => proto::PurgeResponse { failure: Some(failure), ..Default::default() },
@@ -286,7 +277,7 @@ impl AdminCalls {
         self.counted("purge", response)
     }
 
-    pub(super) async fn campaign(&self, request: proto::CampaignRequest) -> proto::CampaignResponse {
+    async fn campaign(&self, request: proto::CampaignRequest) -> proto::CampaignResponse {
         let wait = Duration::from_millis(request.wait_ms);
         let response = match control::campaign(&self.raft, wait).await {
             Ok(term) => proto::CampaignResponse { failure: None, term },
@@ -295,22 +286,22 @@ impl AdminCalls {
         self.counted("campaign", response)
     }
 
-    pub(super) async fn pause_elections(&self, request: proto::PauseRequest) -> proto::DoneResponse {
+    async fn pause_elections(&self, request: proto::PauseRequest) -> proto::DoneResponse {
         let paused = control::pause_elections(&self.raft, request.pause).await;
         self.counted("pause", proto::DoneResponse { failure: paused.err() })
     }
 
-    pub(super) async fn pause_heartbeats(&self, request: proto::PauseRequest) -> proto::DoneResponse {
+    async fn pause_heartbeats(&self, request: proto::PauseRequest) -> proto::DoneResponse {
         let paused = control::pause_heartbeats(&self.raft, request.pause).await;
         self.counted("pause", proto::DoneResponse { failure: paused.err() })
     }
 
-    pub(super) async fn forget_leader(&self) -> proto::DoneResponse {
+    async fn forget_leader(&self) -> proto::DoneResponse {
         let failure = self.raft.forget_leader().await.err().map(IntoFailure::into_failure);
         self.counted("forget_leader", proto::DoneResponse { failure })
     }
 
-    pub(super) async fn clear_divergence(&self) -> proto::DoneResponse {
+    async fn clear_divergence(&self) -> proto::DoneResponse {
         let failure = self.raft.clear_divergence().await.err().map(IntoFailure::into_failure);
         self.counted("clear_divergence", proto::DoneResponse { failure })
     }
@@ -331,7 +322,6 @@ impl Methods for AdminCalls {
             "Backup" => streaming(self.backup(decode(request)?).await),
             "Compare" => unary(&self.compare(decode(request)?).await),
             "Status" => unary(&self.status().await),
-            "Diagnose" => unary(&self.diagnose().await),
             "AddMember" => unary(&self.add_member(decode(request)?).await),
             "PromoteMembers" => unary(&self.promote_members(decode(request)?).await),
             "RemoveMembers" => unary(&self.remove_members(decode(request)?).await),
@@ -381,7 +371,7 @@ mod tests {
         let lines = include_str!("../../proto/admin.proto").lines();
         let methods = lines.filter_map(|line| line.strip_prefix("  rpc ")?.split('(').next());
         let public: Vec<_> = methods.filter(|method| !RESTRICTED.contains(method)).collect();
-        assert_eq!(public, ["BeginSession", "Status", "Diagnose", "Zones"]);
+        assert_eq!(public, ["BeginSession", "Status", "Zones"]);
     }
 
     #[test]

@@ -68,6 +68,7 @@ pub(crate) trait UntypedRaft: Send + Sync {
     fn pause_heartbeats(&self, paused: bool) -> Result<(), Fatal>;
     fn set_disk_full(&self, is_full: bool) -> Result<(), Fatal>;
     fn set_moved(&self, has_moved: bool) -> Result<(), Fatal>;
+    fn config(&self) -> Config;
     fn reconfigure(&self, config: Config) -> Result<(), ConfigError>;
     fn stopped(&self) -> BoxFuture<'_, Fatal>;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
@@ -214,6 +215,10 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
 
     fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
         self.set_moved(has_moved)
+    }
+
+    fn config(&self) -> Config {
+        self.config()
     }
 
     fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {

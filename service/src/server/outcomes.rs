@@ -39,14 +39,6 @@ impl Outcomes {
             }
         }
     }
-
-    /// Appends the counts as Prometheus samples, without a header.
-    #[deprecated(note = "use `add_to`")]
-    pub fn write(&self, node: u64, text: &mut String) {
-        let mut scrape = Scrape::default();
-        self.add_to(&mut scrape, node);
-        text.extend(scrape.encode().split_inclusive('\n').filter(|line| !line.starts_with('#')));
-    }
 }
 
 const OUTCOMES: [&str; 11] = [

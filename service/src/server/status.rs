@@ -13,7 +13,7 @@ use super::health::HealthTracker;
 use super::{AnyRaft, NetworkStatus, NodeInfo};
 use crate::metrics::clock;
 use crate::proto::{
-    Counters, Diagnosis, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues,
+    Counters, Latency, Member, Membership, NodeStatus, PeerError, PeerStatus, Queues, StatusResponse,
 };
 use crate::tls::Tls;
 use crate::{NodeTypes, Profile};
@@ -42,13 +42,15 @@ pub(crate) struct Findings {
     pub(crate) other_cluster: Option<String>,
     /// The peers that have stopped, because their committed entries conflict with this leader's.
     pub(crate) conflicts: Vec<u64>,
-    /// What keeps the node from bootstrapping or joining a cluster.
+    /// What keeps the node from bootstrapping or joining a cluster, or from leading alone.
     pub(crate) waits_for: Option<String>,
+    /// The id of the cluster to which the node is pinned.
+    pub(crate) required_cluster: Option<String>,
     /// The election priority of each member.
     pub(crate) priorities: BTreeMap<u64, u32>,
 }
 
-pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
+pub(super) async fn status(sources: Sources<'_>) -> StatusResponse {
     let Sources { raft, health, info, layout, profile, network, tls, findings } = sources;
     let (disk, of_tls) = tokio::join!(layout.measure(info), tls_conditions(tls));
     let (metrics, has_diverged) = (raft.latest_metrics(), raft.has_diverged());
@@ -68,6 +70,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
     let losses = losses::losses(membership, &of_peers);
     let mut status = node_status(&metrics, info, profile, network);
     status.conditions = conditions.iter().map(|condition| condition.text.clone()).collect();
+    status.required_cluster_id = findings.required_cluster;
     health.add_to(&mut status);
     for peer in status.peers.iter_mut().filter(|peer| findings.conflicts.contains(&peer.id)) {
         peer.health.get_or_insert_default().fault = Some(faults::history_conflict());
@@ -92,7 +95,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
     own.fault = faults.first().cloned();
 
     let (disk_bytes, clock_ms) = (disk.ok().map(|disk| disk.total()), clock::now_ms());
-    Diagnosis {
+    StatusResponse {
         status: Some(status),
         faults,
         conditions,
@@ -105,7 +108,7 @@ pub(super) async fn diagnose(sources: Sources<'_>) -> Diagnosis {
     }
 }
 
-/// Everything but the sizes of the files, the conditions and the health.
+/// Everything but the sizes of the files, the conditions, the health and the pin.
 fn node_status<C: NodeTypes>(
     metrics: &RaftMetrics<C>,
     info: &NodeInfo,
@@ -150,6 +153,7 @@ fn node_status<C: NodeTypes>(
         cluster_id: (metrics.standing != Standing::Outsider)
             .then(|| metrics.membership.membership.cluster().to_string()),
         health: None,
+        required_cluster_id: None,
     }
 }
 
@@ -198,6 +202,7 @@ fn peers<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Vec<PeerStatus> {
             contact_ms: peer.contact_ms,
             replaced: peer.replaced,
             health: None,
+            is_inbound_only: false,
         })
         .collect()
 }

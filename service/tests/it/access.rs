@@ -65,7 +65,7 @@ async fn only_an_admin_certificate_passes_restricted_calls() {
     let schema = include_str!("../../proto/admin.proto");
     let methods = schema.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
     let restricted: Vec<&str> =
-        methods.filter(|name| !["BeginSession", "Status", "Diagnose", "Zones"].contains(name)).collect();
+        methods.filter(|name| !["BeginSession", "Status", "Zones"].contains(name)).collect();
     assert!(restricted.contains(&"Backup") && restricted.contains(&"RemoveMembers"));
     let compare = CompareRequest { wait_ms: 10_000 }.encode_to_vec();
     for address in &cluster.addresses {

@@ -1,18 +1,17 @@
 //! The codec of the client protocol. It rejects a request with too many operations before decoding it, because decoding
 //! alone would delay other clients.
 
-use std::any::{Any, TypeId};
+use std::any::TypeId;
 use std::marker::PhantomData;
 
 use prost::Message;
 use prost::bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use super::ApplyRequest;
-use crate::legacy;
 
 /// Maximum operations in one request, counting each command of a batch. Applying that many blocks a node's state
 /// machine for tens of milliseconds.
@@ -33,31 +32,15 @@ impl<T, U> Default for LimitedCodec<T, U> {
 impl<T: Message + 'static, U: Message + Default + 'static> Codec for LimitedCodec<T, U> {
     type Encode = T;
     type Decode = U;
-    type Encoder = CompatibleEncoder<T>;
+    type Encoder = ProstEncoder<T>;
     type Decoder = LimitedDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        CompatibleEncoder(ProstEncoder::new(BufferSettings::default()))
+        ProstEncoder::new(BufferSettings::default())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
         LimitedDecoder(ProstDecoder::new(BufferSettings::default()))
-    }
-}
-
-/// Encodes long previous values for both old and current clients.
-#[derive(Debug)]
-pub(crate) struct CompatibleEncoder<T>(ProstEncoder<T>);
-
-impl<T: Message + 'static> Encoder for CompatibleEncoder<T> {
-    type Item = T;
-    type Error = Status;
-
-    fn encode(&mut self, mut item: T, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        if let Some(response) = (&mut item as &mut dyn Any).downcast_mut() {
-            legacy::encode_long_values(response, out);
-        }
-        self.0.encode(item, out)
     }
 }
 

@@ -18,7 +18,6 @@ use openconsensus_service::store::{
 use openconsensus_wal::{WalLog, WalOptions, inspect};
 
 use super::log::Log;
-use crate::legacy::FullResponses;
 use crate::migrate;
 use crate::outcome::{Failure, Result};
 use crate::service::Changes;
@@ -96,7 +95,7 @@ impl Store for KvStore {
     type Types = Kv;
     type Codec = PostcardCodec;
     type Log = Log;
-    type StateMachine = RedbStateMachine<Kv, FullResponses<OnChanges>>;
+    type StateMachine = RedbStateMachine<Kv, WatchedKv<OnChanges>>;
     type Reader = (KvReader, Arc<Changes>);
 
     const FILES: Option<&'static [&'static str]> = Some(SUPPLIED_FILES);
@@ -111,7 +110,7 @@ impl Store for KvStore {
         let on_changes: OnChanges = Box::new(move |entries, changed| recorded.add(entries, changed));
         let mut options = Options::default();
         options.free_bytes_min = settings.free_bytes_min.unwrap_or(options.free_bytes_min);
-        let (application, wal) = (FullResponses(WatchedKv(on_changes)), settings.wal(WalOptions::default()));
+        let (application, wal) = (WatchedKv(on_changes), settings.wal(WalOptions::default()));
         let (log, state_machine) = open(dir, identity, application, self.log, &wal, &options)?;
         let reader = KvReader::new(&state_machine);
         changes.begin_behind(reader.last_applied().map_err(Failure::refused)?.index);
@@ -130,7 +129,7 @@ impl Store for KvStore {
             state,
             snapshots,
             identity,
-            FullResponses(WatchedKv(ignore)),
+            WatchedKv(ignore),
             PostcardCodec,
             &Options::default(),
         )?;

@@ -326,7 +326,7 @@ fn status_reports_a_second_cluster_that_responds_late() {
 
 /// As with a port-forward, the client cannot connect to the advertised addresses.
 #[test]
-fn diagnosis_of_a_member_is_proxied() {
+fn status_of_a_member_is_proxied() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         Cluster { nodes: (1..=2).map(|id| Node::new(directory.path(), id)).collect(), folder: directory };

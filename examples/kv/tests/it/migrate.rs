@@ -5,8 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kv::client::{Client, ClientOptions};
-use kv::proto::MoveMemberRequest;
-use kv::proto::kv_client::KvClient;
+use openconsensus_service::proto::{ADMIN_SERVICE, MemberResponse, MoveMemberRequest};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -109,7 +108,11 @@ fn move_members(cluster: &Cluster) {
             runtime.block_on(async {
                 let endpoint = tonic::transport::Channel::from_shared(endpoints.next().unwrap()).unwrap();
                 let request = MoveMemberRequest { id: node.id, address: node.address.clone() };
-                let response = KvClient::new(endpoint.connect_lazy()).move_member(request).await;
+                let mut grpc = tonic::client::Grpc::new(endpoint.connect_lazy());
+                grpc.ready().await.map_err(|error| error.to_string())?;
+                let path = format!("/{ADMIN_SERVICE}/MoveMember").parse().unwrap();
+                let codec = tonic_prost::ProstCodec::<_, MemberResponse>::default();
+                let response = grpc.unary(tonic::Request::new(request), path, codec).await;
                 let failure = response.map_err(|status| status.to_string())?.into_inner().failure;
                 failure.map_or(Ok(()), |failure| Err(failure.text))
             })

@@ -1,15 +1,19 @@
 //! A mock server for the client protocol, which replies as a test has scripted.
 
+mod admin;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
 use kv::proto::failure::Kind;
 use kv::proto::kv_server::{Kv, KvServer};
 use kv::proto::*;
+use openconsensus_service::proto as protocol;
+use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Status, Streaming};
@@ -133,8 +137,6 @@ impl Kv for Script {
 
     type WatchStream = tokio_stream::Iter<std::vec::IntoIter<Result<WatchAnswer, Status>>>;
 
-    type BackupStream = tokio_stream::Iter<std::vec::IntoIter<Result<BackupPart, Status>>>;
-
     /// Always succeeds. It consumes no scripted reply and is not recorded.
     async fn begin_session(&self, _: Request<BeginSessionRequest>) -> RpcResult<Session> {
         Ok(tonic::Response::new(Session::default()))
@@ -187,88 +189,55 @@ impl Kv for Script {
         Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(reply)])))
     }
 
-    async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
-        let failure = self.next("backup").await;
-        Ok(tonic::Response::new(tokio_stream::iter(vec![Ok(BackupPart { failure, data: Vec::new() })])))
-    }
-
-    /// Clients probe with it, so it consumes no scripted reply and is not recorded.
-    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
-        if self.is_hung.load(Ordering::Relaxed) {
-            std::future::pending::<()>().await;
-        }
-        Ok(tonic::Response::new(StatusResponse { status: Some(NodeStatus::default()) }))
-    }
-
     async fn checksum(&self, _: Request<ChecksumRequest>) -> RpcResult<ChecksumResponse> {
         let failure = self.next("checksum").await;
         Ok(tonic::Response::new(ChecksumResponse { failure, ..ChecksumResponse::default() }))
     }
+}
 
-    async fn add_member(&self, _: Request<AddMemberRequest>) -> RpcResult<MemberResponse> {
-        let failure = self.next("add_member").await;
-        Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
-    }
-
-    async fn promote_members(&self, _: Request<PromoteMembersRequest>) -> RpcResult<MemberResponse> {
-        let failure = self.next("promote_members").await;
-        Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
-    }
-
-    async fn replace_member(&self, _: Request<ReplaceMemberRequest>) -> RpcResult<MemberResponse> {
-        let failure = self.next("replace_member").await;
-        Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
-    }
-
-    async fn remove_members(&self, _: Request<RemoveMembersRequest>) -> RpcResult<MemberResponse> {
-        let failure = self.next("remove_members").await;
-        Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
-    }
-
-    async fn demote_members(&self, _: Request<DemoteMembersRequest>) -> RpcResult<MemberResponse> {
-        let failure = self.next("demote_members").await;
-        Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
-    }
-
-    async fn move_member(&self, _: Request<MoveMemberRequest>) -> RpcResult<MemberResponse> {
-        let failure = self.next("move_member").await;
-        Ok(tonic::Response::new(MemberResponse { failure, index: 7, note: None }))
-    }
-
-    async fn campaign(&self, _: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
-        let failure = self.next("campaign").await;
-        Ok(tonic::Response::new(CampaignResponse { failure, term: 3 }))
-    }
-
-    async fn pause_elections(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
-        Ok(tonic::Response::new(DoneResponse { failure: self.next("pause_elections").await }))
-    }
-
-    async fn pause_heartbeats(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
-        Ok(tonic::Response::new(DoneResponse { failure: self.next("pause_heartbeats").await }))
-    }
-
-    async fn forget_leader(&self, _: Request<ForgetLeaderRequest>) -> RpcResult<DoneResponse> {
-        Ok(tonic::Response::new(DoneResponse { failure: self.next("forget_leader").await }))
-    }
-
-    async fn config(&self, _: Request<ConfigRequest>) -> RpcResult<ConfigResponse> {
-        Ok(tonic::Response::new(ConfigResponse { failure: self.next("config").await, ..Default::default() }))
-    }
-
-    async fn transfer(&self, _: Request<TransferRequest>) -> RpcResult<TransferResponse> {
-        let failure = self.next("transfer").await;
-        Ok(tonic::Response::new(TransferResponse { failure, leader: 2 }))
-    }
-
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<SnapshotResponse> {
-        let failure = self.next("snapshot").await;
-        Ok(tonic::Response::new(SnapshotResponse { failure, index: 9, term: 2, size_bytes: None }))
-    }
-
-    async fn purge(&self, _: Request<PurgeRequest>) -> RpcResult<PurgeResponse> {
-        let failure = self.next("purge").await;
-        Ok(tonic::Response::new(PurgeResponse { failure, index: 9, term: 2 }))
+impl Script {
+    /// The encoded response to a method of the administration protocol.
+    async fn admin(self, method: String) -> Option<Vec<u8>> {
+        let member = |failure| protocol::MemberResponse { failure, index: 7, note: None }.encode_to_vec();
+        let done = |failure| protocol::DoneResponse { failure }.encode_to_vec();
+        Some(match method.as_str() {
+            // Clients probe with these two, so they consume no scripted reply and are not recorded.
+            "BeginSession" => Session::default().encode_to_vec(),
+            "Status" => {
+                if self.is_hung.load(Ordering::Relaxed) {
+                    std::future::pending::<()>().await;
+                }
+                let mut response = protocol::StatusResponse::default();
+                response.status = Some(protocol::NodeStatus::default());
+                response.encode_to_vec()
+            }
+            "Backup" => {
+                protocol::BackupPart { failure: self.next("backup").await, data: Vec::new() }.encode_to_vec()
+            }
+            "AddMember" => member(self.next("add_member").await),
+            "PromoteMembers" => member(self.next("promote_members").await),
+            "ReplaceMember" => member(self.next("replace_member").await),
+            "RemoveMembers" => member(self.next("remove_members").await),
+            "DemoteMembers" => member(self.next("demote_members").await),
+            "MoveMember" => member(self.next("move_member").await),
+            "Campaign" => {
+                protocol::CampaignResponse { failure: self.next("campaign").await, term: 3 }.encode_to_vec()
+            }
+            "PauseElections" => done(self.next("pause_elections").await),
+            "PauseHeartbeats" => done(self.next("pause_heartbeats").await),
+            "ForgetLeader" => done(self.next("forget_leader").await),
+            "Config" => done(self.next("config").await),
+            "Transfer" => {
+                protocol::TransferResponse { failure: self.next("transfer").await, leader: 2 }.encode_to_vec()
+            }
+            "Snapshot" => {
+                let failure = self.next("snapshot").await;
+                protocol::SnapshotResponse { failure, index: 9, term: 2, size_bytes: None }.encode_to_vec()
+            }
+            "Purge" => protocol::PurgeResponse { failure: self.next("purge").await, index: 9, term: 2 }
+                .encode_to_vec(),
+            _ => return None,
+        })
     }
 }
 
@@ -282,7 +251,8 @@ pub(crate) async fn server(replies: Vec<Reply>) -> (String, Script) {
 /// Starts a server on an existing listener.
 pub(crate) fn serve(listener: TcpListener, replies: Vec<Reply>) -> Script {
     let script = Script { replies: Arc::new(Mutex::new(replies.into())), ..Script::default() };
-    let service = KvServer::new(script.clone()).max_decoding_message_size(1 << 20);
+    let (kv, shared) = (KvServer::new(script.clone()).max_decoding_message_size(1 << 20), script.clone());
+    let service = admin::WithAdmin { kv, admin: move |method| shared.clone().admin(method).boxed() };
     let server = tonic::transport::Server::builder();
     tokio::spawn(server.serve_with_incoming(service, TcpListenerStream::new(listener)));
     script

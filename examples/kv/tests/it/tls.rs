@@ -397,10 +397,7 @@ fn client_certificate_uses_data_and_reads_the_condition_but_does_not_administer(
         }
         allowed
     });
-    assert_eq!(
-        allowed,
-        ["BeginSession", "Apply", "ApplyStream", "Get", "Scan", "Watch", "Status", "Checksum"]
-    );
+    assert_eq!(allowed, ["BeginSession", "Apply", "ApplyStream", "Get", "Scan", "Watch", "Checksum"]);
 }
 
 /// Runs the TLS commands of the README, with free ports and a longer election timeout.

@@ -2,7 +2,7 @@
 //!
 //! Log time cannot replace that: a leader sets it from its own clock, and an idle cluster does not tell a restarted node.
 
-use super::report::Report;
+use super::report::ClusterStatus;
 use crate::metrics::clock::{SKEW_MS_MAX, describe_offset};
 use crate::proto::Fault;
 
@@ -11,16 +11,16 @@ pub(super) fn offset_ms(clock_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
     clock_ms.wrapping_sub(clock_ms.max(sent_ms).min(received_ms)).cast_signed()
 }
 
-impl Report {
+impl ClusterStatus {
     /// Adds a fault to each member whose clock differs from the median.
     pub(super) fn add_clock_faults(&mut self) {
         let median = self.median_offset_ms();
         for one in &mut self.members {
-            if let (Some(offset), Some(diagnosis)) = (one.clock_offset_ms, &mut one.diagnosis)
+            if let Some(offset) = one.clock_offset_ms
                 && SKEW_MS_MAX < offset.abs_diff(median)
             {
                 let offset = describe_offset(offset.saturating_sub(median));
-                diagnosis.faults.push(Fault {
+                one.details.faults.push(Fault {
                     name: "clock_skewed".into(),
                     cause: format!("its clock is {offset} the median of the members and this client"),
                     remedy: "check the time synchronization of the machines, because leases depend on it"
@@ -43,8 +43,7 @@ impl Report {
 
     /// A note if a clock that was ahead has set the log time, which never goes back.
     pub(super) fn log_time(&self) -> Option<String> {
-        let leader = self.members.iter().find(|one| Some(one.member.id) == self.leader)?;
-        let skew = leader.diagnosis.as_ref()?.clock_skew_ms?;
+        let skew = self.leading()?.details.clock_skew_ms?;
         (skew < 0 && SKEW_MS_MAX < skew.unsigned_abs()).then(|| {
             let offset = describe_offset(skew.saturating_neg());
             format!("log time is {offset} the leader's clock; if that clock is right, this needs no action")
@@ -62,9 +61,9 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::MemberReport;
+    use super::super::report::MemberStatus;
     use super::*;
-    use crate::proto::{Diagnosis, Member};
+    use crate::proto::Member;
 
     const HOURS: i64 = 8 * 3_600_000;
 
@@ -82,14 +81,13 @@ mod tests {
             (&[-HOURS], Some("node 1 is unhealthy: its clock is 8.0 h earlier than")),
             (&[HOURS, HOURS, HOURS], Some("the clocks of the members are 8.0 h later than this client's")),
         ] {
-            let members = (1..).zip(offsets).map(|(id, offset)| MemberReport {
-                diagnosis: Some(Diagnosis::default()),
+            let members = (1..).zip(offsets).map(|(id, offset)| MemberStatus {
                 clock_offset_ms: Some(*offset),
-                ..MemberReport::new(Member { id, ..Member::default() }, None, None)
+                ..MemberStatus::new(Member { id, ..Member::default() }, None)
             });
-            let mut report = Report::new(members.collect());
+            let mut report = ClusterStatus::new(members.collect());
             report.add_clock_faults();
-            let remarks: Vec<_> = report.remarks().into_iter().map(|remark| remark.text).collect();
+            let remarks = report.remarks();
             let about_clocks: Vec<_> = remarks.iter().filter(|text| text.contains("clock")).collect();
             assert_eq!(about_clocks.len(), usize::from(expected.is_some()), "{remarks:?}");
             assert!(expected.is_none_or(|start| about_clocks[0].starts_with(start)), "{remarks:?}");

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::remarks::{Remark, Topic};
-use super::report::{MemberReport, Report};
+use super::report::{ClusterStatus, MemberStatus};
 
-impl Report {
-    /// The priority of each member by id, as the leader is configured. `None` if no leader has reported them.
+impl ClusterStatus {
+    /// The priority of each member by id, as the leader is configured. `None` if no leader has responded.
     pub(super) fn priorities(&self) -> Option<&BTreeMap<u64, u32>> {
-        reported(self.members.iter().find(|one| Some(one.member.id) == self.leader)?)
+        Some(&self.leading()?.details.priorities)
     }
 
     /// The leader's priorities if it has any, and those of each member that has others.
@@ -17,11 +17,11 @@ impl Report {
         let Some(of_leader) = self.priorities() else { return Vec::new() };
         let in_effect = describe(of_leader)
             .map(|list| Remark { topic: Topic::Harmless, text: format!("election priorities: {list}") });
-        let index = |one: &MemberReport| Some(one.status.as_ref()?.membership.as_ref()?.index);
+        let index = |one: &MemberStatus| Some(one.status.as_ref()?.membership.as_ref()?.index);
         let current = self.leader_status().and_then(|status| Some(status.membership.as_ref()?.index));
         // A node with an older membership derives other priorities from the same list.
         let others = self.members.iter().filter(|one| index(one) == current).filter_map(|one| {
-            let own = reported(one).filter(|own| *own != of_leader)?;
+            let own = Some(&one.details.priorities).filter(|own| *own != of_leader)?;
             let text = format!(
                 "node {} has other election priorities ({}) than the leader: give all nodes one list",
                 one.member.id,
@@ -31,11 +31,6 @@ impl Report {
         });
         in_effect.into_iter().chain(others).collect()
     }
-}
-
-/// `None` for a node of release 0.1.6 or earlier.
-fn reported(one: &MemberReport) -> Option<&BTreeMap<u64, u32>> {
-    Some(&one.diagnosis.as_ref()?.priorities).filter(|priorities| !priorities.is_empty())
 }
 
 /// The priorities above 0, highest first.

@@ -2,7 +2,7 @@
 
 use openconsensus::HealthFault;
 
-use super::report::{Cause, MemberReport, Problem, Report};
+use super::report::{Cause, ClusterStatus, MemberStatus, Problem};
 use crate::proto::condition::Kind;
 use crate::proto::{Fault, NodeStatus};
 
@@ -41,8 +41,13 @@ impl From<Kind> for Topic {
     }
 }
 
-impl Report {
-    pub(crate) fn remarks(&self) -> Vec<Remark> {
+impl ClusterStatus {
+    /// The warnings and remedies, one per line, as `status` prints them below its table.
+    pub fn remarks(&self) -> Vec<String> {
+        self.remarks_with_topics().into_iter().map(|remark| remark.text).collect()
+    }
+
+    pub(crate) fn remarks_with_topics(&self) -> Vec<Remark> {
         let health =
             self.members.iter().flat_map(|one| self.contact(one).into_iter().chain(self.faults(one)));
         health
@@ -55,7 +60,7 @@ impl Report {
     }
 
     /// The remedy for a member that does not respond at its address, unless the text of its problem has one.
-    pub(super) fn remedy(&self, one: &MemberReport) -> Option<&'static str> {
+    fn remedy(&self, one: &MemberStatus) -> Option<&'static str> {
         match one.cause() {
             None | Some(Cause::Unreachable) => {
                 self.is_cut_off(one).then_some(HealthFault::Unreachable.remedy())
@@ -66,7 +71,7 @@ impl Report {
     }
 
     /// Whether the leader and this client reach a member.
-    fn contact(&self, one: &MemberReport) -> Option<Remark> {
+    fn contact(&self, one: &MemberStatus) -> Option<Remark> {
         let (id, is_active) = (one.member.id, self.peer(one.member.id).map(|peer| peer.active));
         let problem = one.problem.as_ref();
         if is_active == Some(false) {
@@ -78,7 +83,11 @@ impl Report {
         let Problem { cause, text } = problem?;
         let text = if is_active.is_none() || *cause != Cause::Unreachable {
             format!("node {id}: {text}")
-        } else if self.leader_status()?.peer_errors.iter().any(|error| error.id == id) {
+        } else if self.is_going_silent(one) {
+            format!(
+                "node {id} accepts no connection from the leader or this client: {text}; start it, or check its port"
+            )
+        } else if self.peer(id)?.is_inbound_only {
             format!(
                 "node {id} responds to the leader only on a connection that it has opened itself: {text}; if it has moved, run \
                  `member address`"
@@ -89,8 +98,16 @@ impl Report {
         Some(Remark { topic: Topic::Other, text })
     }
 
+    /// Whether nobody can connect to a member, and nothing shows that it still runs. The leader counts it as active until a timeout.
+    pub(super) fn is_going_silent(&self, one: &MemberStatus) -> bool {
+        let (id, errors) = (one.member.id, self.leader_status().map(|leader| &leader.peer_errors));
+        one.cause() == Some(Cause::Unreachable)
+            && errors.is_some_and(|errors| errors.iter().any(|error| error.id == id))
+            && self.peer(id).is_some_and(|peer| !peer.is_inbound_only)
+    }
+
     /// The faults of a member that no other remark covers.
-    fn faults<'a>(&'a self, one: &'a MemberReport) -> impl Iterator<Item = Remark> + 'a {
+    fn faults<'a>(&'a self, one: &'a MemberStatus) -> impl Iterator<Item = Remark> + 'a {
         // The leader's conditions explain the first two in more detail, and the member's own a full disk.
         let has_contact_remark = self.is_cut_off(one) || one.problem.is_some();
         let cut_off = has_contact_remark.then_some(HealthFault::Unreachable);
@@ -107,14 +124,14 @@ impl Report {
 
     /// This client's error with a member, or else the leader's, such as an entry that the member cannot decode. It follows a colon,
     /// and is empty if there is none.
-    fn contact_error(&self, one: &MemberReport) -> String {
+    fn contact_error(&self, one: &MemberStatus) -> String {
         let of_leader = || self.leader_status()?.peer_errors.iter().find(|error| error.id == one.member.id);
         let text = one.problem.as_ref().map(|problem| &problem.text).or_else(|| Some(&of_leader()?.text));
         text.map(|text| format!(": {text}")).unwrap_or_default()
     }
 
     /// Whether the leader has no contact with a member, and knows no other cause, such as a stalled disk.
-    fn is_cut_off(&self, one: &MemberReport) -> bool {
+    fn is_cut_off(&self, one: &MemberStatus) -> bool {
         let peer = self.peer(one.member.id).filter(|peer| !peer.active);
         let fault = peer.and_then(|peer| peer.health.as_ref()?.fault.as_ref());
         fault.is_some_and(|fault| fault.name == HealthFault::Unreachable.name())
@@ -142,24 +159,21 @@ impl Report {
     }
 
     fn has_lost_majority(&self) -> bool {
-        let voters = || self.members.iter().filter(|one| matches!(&*one.member.kind, "voter" | "witness"));
+        let voters = || self.members.iter().filter(|one| one.is_voter());
         let lost = voters().filter(|one| one.cause() == Some(Cause::EmptyNode)).count();
         self.leader.is_none() && 0 < lost && voters().count() <= 2 * lost
     }
 }
 
 /// What a member says about itself.
-fn conditions(one: &MemberReport) -> Vec<Remark> {
+fn conditions(one: &MemberStatus) -> Vec<Remark> {
     let (id, Some(status)) = (one.member.id, &one.status) else { return Vec::new() };
     let remark = |topic, text: &str| Remark { topic, text: format!("node {id}: {text}") };
     let fatal = status.fatal.iter().map(|fatal| format!("node {id} has stopped: {fatal}"));
     let mut remarks: Vec<_> = fatal.map(|text| Remark { topic: Topic::Other, text }).collect();
-    match &one.diagnosis {
-        Some(diagnosis) => remarks.extend(
-            diagnosis.conditions.iter().map(|condition| remark(condition.kind().into(), &condition.text)),
-        ),
-        None => remarks.extend(status.conditions.iter().map(|text| remark(Topic::Other, text))),
-    }
+    remarks.extend(
+        one.details.conditions.iter().map(|condition| remark(condition.kind().into(), &condition.text)),
+    );
     remarks
 }
 
@@ -170,14 +184,14 @@ mod tests {
 
     /// Node 1 is a follower. Nodes 2 and 3 have a problem with this cause and text.
     fn last_remark(cause: Cause, text: &str) -> String {
-        let members = (1..=3).map(|id| MemberReport {
+        let members = (1..=3).map(|id| MemberStatus {
             member: Member { id, address: format!("h:{id}"), kind: "voter".into() },
             status: (id == 1).then(NodeStatus::default),
-            diagnosis: None,
+            details: Default::default(),
             clock_offset_ms: None,
             problem: (id != 1).then(|| Problem { cause, text: text.into() }),
         });
-        Report::new(members.collect()).remarks().pop().unwrap().text
+        ClusterStatus::new(members.collect()).remarks().pop().unwrap()
     }
 
     /// A text includes what a remote node has sent.
@@ -194,8 +208,8 @@ mod tests {
     fn node_that_the_leader_cannot_call_gets_one_remark() {
         let fault = Fault { name: HealthFault::Unreachable.name().into(), ..Fault::default() };
         for (active, fault, cause, expected) in [
-            (true, None, Some(Cause::Unreachable), "if it has moved"),
-            (true, Some(fault.clone()), Some(Cause::Unreachable), "if it has moved"),
+            (true, None, Some(Cause::Unreachable), "accepts no connection"),
+            (true, Some(fault.clone()), Some(Cause::Unreachable), "accepts no connection"),
             (true, Some(fault.clone()), Some(Cause::Moved), "node 2: problem"),
             (true, Some(fault.clone()), None, ": the leader's error; "),
             (false, Some(fault.clone()), None, ": the leader's error; "),
@@ -210,16 +224,15 @@ mod tests {
                 ..NodeStatus::default()
             };
             let member = |id| Member { id, ..Member::default() };
-            let report = Report::new(vec![
-                MemberReport::new(member(1), Some(leader), None),
-                MemberReport::new(
-                    member(2),
-                    None,
-                    cause.map(|cause| Problem { cause, text: "problem".into() }),
-                ),
+            let report = ClusterStatus::new(vec![
+                MemberStatus::new(member(1), Some(leader)),
+                MemberStatus {
+                    problem: cause.map(|cause| Problem { cause, text: "problem".into() }),
+                    ..MemberStatus::new(member(2), None)
+                },
             ]);
             let remarks = report.remarks();
-            assert!(matches!(&remarks[..], [only] if only.text.contains(expected)), "{remarks:?}");
+            assert!(matches!(&remarks[..], [only] if only.contains(expected)), "{remarks:?}");
         }
     }
 }

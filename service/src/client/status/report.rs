@@ -1,24 +1,29 @@
-//! `Report`: what `status` and the dashboard know about a cluster.
+//! `ClusterStatus`: what `status` and the dashboard know about a cluster.
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::proto::{Diagnosis, Fault, Losses, Member, NodeStatus, PeerStatus};
+use crate::proto::{Fault, Losses, Member, NodeStatus, PeerStatus, StatusResponse};
 
-/// A [`ClusterStatus`](super::ClusterStatus) with the facts for which that released type has no fields.
+/// The status of all members.
 #[derive(Debug)]
-pub(crate) struct Report {
-    pub(crate) leader: Option<u64>,
-    /// Ordered by id.
-    pub(crate) members: Vec<MemberReport>,
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The leader, if it has responded.
+    pub leader: Option<u64>,
+    /// The members, ordered by id.
+    pub members: Vec<MemberStatus>,
 }
 
+/// A member, and the status that it reports.
 #[derive(Debug)]
-pub(crate) struct MemberReport {
-    pub(crate) member: Member,
-    pub(crate) status: Option<NodeStatus>,
-    /// Without its status. `None` for a node of release 0.1.3 or earlier.
-    pub(crate) diagnosis: Option<Diagnosis>,
+pub struct MemberStatus {
+    /// Its entry in the membership.
+    pub member: Member,
+    /// Its status, if it has responded.
+    pub status: Option<NodeStatus>,
+    /// The rest of its response. Empty without one.
+    pub(crate) details: StatusResponse,
     /// How far its clock is ahead of this client's.
     pub(super) clock_offset_ms: Option<i64>,
     pub(super) problem: Option<Problem>,
@@ -46,27 +51,25 @@ pub(super) enum Cause {
     Other,
 }
 
-impl Report {
-    pub(super) fn new(members: Vec<MemberReport>) -> Self {
+impl ClusterStatus {
+    pub(crate) fn new(members: Vec<MemberStatus>) -> Self {
         // If two nodes claim to lead, the one with the lower term is deposed.
         let statuses = members.iter().filter_map(|one| one.status.as_ref());
         let leader = statuses.filter(|status| status.role == "leader").max_by_key(|status| status.term);
         Self { leader: leader.map(|status| status.id), members }
     }
 
-    pub(crate) fn leader_status(&self) -> Option<&NodeStatus> {
-        self.members.iter().find(|one| Some(one.member.id) == self.leader)?.status.as_ref()
+    pub(super) fn leading(&self) -> Option<&MemberStatus> {
+        self.members.iter().find(|one| Some(one.member.id) == self.leader)
     }
 
-    /// What each loss would do now. Only a leader knows, and none of release 0.1.3 or earlier.
+    pub(crate) fn leader_status(&self) -> Option<&NodeStatus> {
+        self.leading()?.status.as_ref()
+    }
+
+    /// What each loss would do now. Only a leader knows.
     pub(crate) fn losses(&self) -> Option<&Losses> {
-        self.members
-            .iter()
-            .find(|one| Some(one.member.id) == self.leader)?
-            .diagnosis
-            .as_ref()?
-            .losses
-            .as_ref()
+        self.leading()?.details.losses.as_ref()
     }
 
     /// A witness that no responding full voter can catch up from or win against, unless a full voter leads.
@@ -103,11 +106,8 @@ impl Report {
     }
 
     /// The member's own faults, and the one that the leader sees if that differs.
-    pub(super) fn faults_of<'a>(&'a self, one: &'a MemberReport) -> Vec<&'a Fault> {
-        let mut faults: Vec<_> = match &one.diagnosis {
-            Some(diagnosis) => diagnosis.faults.iter().collect(),
-            None => one.status.iter().filter_map(|status| status.health.as_ref()?.fault.as_ref()).collect(),
-        };
+    pub(super) fn faults_of<'a>(&'a self, one: &'a MemberStatus) -> Vec<&'a Fault> {
+        let mut faults: Vec<_> = one.details.faults.iter().collect();
         let seen = self.peer(one.member.id).and_then(|peer| peer.health.as_ref()?.fault.as_ref());
         let seen = seen.filter(|seen| faults.iter().all(|own| own.name != seen.name));
         faults.extend(seen);
@@ -115,12 +115,12 @@ impl Report {
     }
 
     /// `ok`, `stopped`, `moved` or the name of the member's first fault. `None` if that is unknown.
-    pub(crate) fn health<'a>(&'a self, one: &'a MemberReport) -> Option<&'a str> {
+    pub(crate) fn health<'a>(&'a self, one: &'a MemberStatus) -> Option<&'a str> {
         if one.status.as_ref().is_some_and(|status| status.fatal.is_some()) {
             return Some("stopped");
         }
         // An outsider may be joining, or have lost its data without knowing it yet.
-        let is_known = |status: &NodeStatus| status.health.is_some() && status.standing != "outsider";
+        let is_known = |status: &NodeStatus| status.standing != "outsider";
         let fault = self.faults_of(one).first().map(|fault| fault.name.as_str());
         let fault = fault.or((one.cause() == Some(Cause::Moved)).then_some("moved"));
         fault.or(one.status.as_ref().is_some_and(is_known).then_some("ok"))
@@ -137,8 +137,8 @@ impl Report {
         json!({ "leader": self.leader, "members": members, "faults": faults.collect::<Vec<_>>() })
     }
 
-    fn member_json(&self, one: &MemberReport) -> Value {
-        let (problem, diagnosis) = (one.problem.as_ref(), one.diagnosis.as_ref());
+    fn member_json(&self, one: &MemberStatus) -> Value {
+        let details = &one.details;
         let mut status = json!(one.status);
         if one.is_unmeasured() {
             for key in ["log_bytes", "state_bytes", "snapshot_bytes"] {
@@ -150,38 +150,43 @@ impl Report {
             "member": one.member,
             "loss": loss.map(|node| &node.loss),
             "status": status,
-            "error": problem.map(|problem| &problem.text),
-            "error_cause": problem.map(|problem| problem.cause),
+            "error": one.error(),
+            "error_cause": one.cause(),
             "health": self.health(one),
-            "has_diverged": diagnosis.and_then(|diagnosis| diagnosis.has_diverged),
-            "clock_skew_ms": diagnosis.and_then(|diagnosis| diagnosis.clock_skew_ms),
+            "has_diverged": details.has_diverged,
+            "clock_skew_ms": details.clock_skew_ms,
             "clock_offset_ms": one.clock_offset_ms,
-            "disk_bytes": one.disk_bytes(),
+            "disk_bytes": details.disk_bytes,
             "priority": self.priorities().and_then(|priorities| priorities.get(&one.member.id)),
         })
     }
 }
 
-impl MemberReport {
-    pub(super) fn new(member: Member, status: Option<NodeStatus>, problem: Option<Problem>) -> Self {
-        Self { member, status, diagnosis: None, clock_offset_ms: None, problem }
+impl MemberStatus {
+    /// What is wrong: it does not respond, another node responds at its address, or it has moved.
+    pub fn error(&self) -> Option<&str> {
+        self.problem.as_ref().map(|problem| problem.text.as_str())
+    }
+
+    pub(crate) fn new(member: Member, status: Option<NodeStatus>) -> Self {
+        Self { member, status, details: StatusResponse::default(), clock_offset_ms: None, problem: None }
+    }
+
+    pub(super) fn with_problem(self, cause: Cause, text: String) -> Self {
+        Self { problem: Some(Problem { cause, text }), ..self }
+    }
+
+    /// Whether it votes, or will when a change in progress is complete.
+    pub(super) fn is_voter(&self) -> bool {
+        matches!(&*self.member.kind, "voter" | "witness")
     }
 
     /// Whether it has reported that it could not measure its files.
     pub(crate) fn is_unmeasured(&self) -> bool {
-        self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_bytes.is_none())
+        self.status.is_some() && self.details.disk_bytes.is_none()
     }
 
     pub(super) fn cause(&self) -> Option<Cause> {
         self.problem.as_ref().map(|problem| problem.cause)
-    }
-
-    fn disk_bytes(&self) -> Option<u64> {
-        if let Some(diagnosis) = &self.diagnosis {
-            return diagnosis.disk_bytes;
-        }
-        let status = self.status.as_ref()?;
-        let total = status.log_bytes.saturating_add(status.state_bytes).saturating_add(status.snapshot_bytes);
-        (0 < total).then_some(total)
     }
 }

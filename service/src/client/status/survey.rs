@@ -3,83 +3,117 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use openconsensus_network_grpc::cluster::format_id;
 
-#[cfg(any(feature = "cli", feature = "dashboard"))]
 use super::clocks::offset_ms;
-use super::report::{Cause, MemberReport, Problem};
+use super::report::{Cause, ClusterStatus, MemberStatus, Problem};
 use crate::address::for_clients;
+use crate::client::call::{Safety, Target};
 use crate::client::{Admin, ClientError};
-#[cfg(any(feature = "cli", feature = "dashboard"))]
 use crate::metrics::clock::now_ms;
 use crate::proto::{Member, NodeStatus};
 
-#[cfg(any(feature = "cli", feature = "dashboard"))]
-impl super::Report {
-    /// Gets the status and the diagnosis of all members. Each call has `timeout`.
-    ///
-    /// # Errors
-    ///
-    /// No endpoint responds, or the endpoints belong to different clusters.
-    pub(crate) async fn collect(client: &Admin, timeout: Duration) -> Result<Self, ClientError> {
-        let hasty = &client.with_timeout(timeout);
-        let ((), mut members) = tokio::try_join!(hasty.check_slow_endpoints(), members(client, timeout))?;
-        let diagnoses = members.iter_mut().map(|one| async move {
-            let Some(status) = &one.status else { return };
-            let address =
-                if one.cause() == Some(Cause::Moved) { &status.address } else { &one.member.address };
-            let member = Member { address: address.clone(), ..one.member.clone() };
-            let sent_ms = now_ms();
-            if let Some(mut diagnosis) = hasty.member_diagnosis(&member).await {
-                one.clock_offset_ms = Some(offset_ms(diagnosis.clock_ms, sent_ms, now_ms()));
-                one.status = diagnosis.status.take();
-                one.diagnosis = Some(diagnosis);
-            }
-        });
-        join_all(diagnoses).await;
-        let mut report = Self::new(members);
-        report.add_clock_faults();
-        Ok(report)
-    }
+/// Gets the membership from any node, and then the status of all members concurrently. Each has `timeout` to respond.
+///
+/// # Errors
+///
+/// No endpoint responds, or the endpoints belong to different clusters.
+pub async fn cluster_status(client: &Admin, timeout: Duration) -> Result<ClusterStatus, ClientError> {
+    let hasty = &client.with_timeout(timeout);
+    let report = async {
+        let first = tokio::select! {
+            biased;
+            first = client.any_status() => first?,
+            Some(first) = waiting_node(hasty) => first,
+        };
+        Ok(survey(hasty, first).await)
+    };
+    Ok(tokio::try_join!(hasty.check_slow_endpoints(), report)?.1)
 }
 
-/// Gets the membership from any node, and then the status of all members concurrently. They are ordered by id.
-pub(super) async fn members(client: &Admin, timeout: Duration) -> Result<Vec<MemberReport>, ClientError> {
-    let first = client.any_status().await?;
+/// As [`cluster_status`], but begins at the node `endpoint`, so that members which hang cost the client's timeout only once.
+#[cfg(feature = "dashboard")]
+pub(crate) async fn cluster_status_at(client: &Admin, endpoint: &str) -> Result<ClusterStatus, ClientError> {
+    let response = client.status_at(client.plan(Target::Only(endpoint), Safety::Read)).await?;
+    let Some(first) = response.status.filter(|status| status.cluster_id.is_some()) else {
+        return cluster_status(client, client.timeout()).await;
+    };
+    let membership = first.membership.clone();
+    let report = survey(client, first).await;
+    Ok(match report.leader_status().filter(|leader| leader.membership != membership) {
+        Some(leader) => survey(client, leader.clone()).await,
+        None => report,
+    })
+}
+
+/// The status of an endpoint that belongs to no cluster yet, if none does. Such a node rejects a client that names a cluster.
+async fn waiting_node(client: &Admin) -> Option<NodeStatus> {
+    let anyone = client.has_explicit_id().then(|| Admin::from(client.unpinned()))?;
+    let found = join_all(client.endpoints().iter().map(|endpoint| anyone.status(endpoint))).await;
+    let mut found: Vec<_> = found.into_iter().flatten().collect();
+    if found.iter().any(|status| status.cluster_id.is_some()) {
+        return None;
+    }
+    // It may be replaying the memberships of any cluster.
+    found.pop().map(|status| NodeStatus { membership: None, ..status })
+}
+
+/// Asks the members that `first` lists.
+async fn survey(client: &Admin, first: NodeStatus) -> ClusterStatus {
     let mut members = first.membership.unwrap_or_default().members;
     if members.is_empty() {
         // The node belongs to no cluster yet, so it is the only one to show.
         members.push(Member { id: first.id, address: first.address, kind: "no member yet".into() });
     }
-    let (client, cluster) = (client.with_timeout(timeout), first.cluster_id.as_deref());
-    let mut all = join_all(members.into_iter().map(|member| fetch_status(&client, member, cluster))).await;
+    let cluster = first.cluster_id.as_deref();
+    let mut all = join_all(members.into_iter().map(|member| fetch_status(client, member, cluster))).await;
     if all.iter().any(|one| one.status.is_none()) {
-        find_moved(&client, &mut all, cluster).await;
+        find_moved(client, &mut all, cluster).await;
     }
     all.sort_by_key(|one| one.member.id);
-    Ok(all)
+    let mut report = ClusterStatus::new(all);
+    report.add_clock_faults();
+    report
 }
 
 /// Gets the status of `member`, and checks that the responder is that node of `cluster`.
-async fn fetch_status(client: &Admin, member: Member, cluster: Option<&str>) -> MemberReport {
-    // A node without a cluster may be a member that has lost its data.
-    let is_ours = |status: &NodeStatus| status.cluster_id.as_deref().is_none_or(|id| Some(id) == cluster);
-    let problem = match client.member_status(&member).await {
-        Ok(status) if status.id == member.id && is_ours(&status) => {
-            // A member has forwarded the call, or the node has another name.
-            let text = (status.address != member.address).then(|| moved(client, &member, &status.address));
-            return MemberReport::new(
-                member,
-                Some(status),
-                text.map(|text| Problem { cause: Cause::Moved, text }),
-            );
-        }
-        Ok(status) => wrong_node(&member.address, status, cluster),
+async fn fetch_status(client: &Admin, member: Member, cluster: Option<&str>) -> MemberStatus {
+    let (sent_ms, silent) = (now_ms(), MemberStatus::new(member.clone(), None));
+    let mut details = match client.member_status(&member).await {
+        Ok(response) => response,
         Err(ClientError::Unavailable { last, .. }) => {
-            Problem { cause: Cause::Unreachable, text: format!("unreachable: {last}") }
+            return silent.with_problem(Cause::Unreachable, format!("unreachable: {last}"));
         }
-        Err(error) => Problem { cause: Cause::Other, text: error.to_string() },
+        Err(error) => return silent.with_problem(Cause::Other, error.to_string()),
     };
-    MemberReport::new(member, None, Some(problem))
+    let Some(status) = details.status.take() else {
+        return silent.with_problem(Cause::Other, format!("{} responded without a status", member.address));
+    };
+    let pin = wrong_pin(client, &status);
+    // A node without a cluster may be a member that has lost its data.
+    if status.id != member.id || status.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster) {
+        let Problem { cause, text } = wrong_node(&member.address, status, cluster);
+        return silent
+            .with_problem(cause, [Some(text), pin].into_iter().flatten().collect::<Vec<_>>().join("; "));
+    }
+    // A member has forwarded the call, or the node has another name.
+    let has_moved = (status.address != member.address).then(|| moved(client, &member, &status.address));
+    let problem = pin.map(|text| Problem { cause: Cause::Other, text });
+    MemberStatus {
+        problem: problem.or(has_moved.map(|text| Problem { cause: Cause::Moved, text })),
+        clock_offset_ms: Some(offset_ms(details.clock_ms, sent_ms, now_ms())),
+        member,
+        status: Some(status),
+        details,
+    }
+}
+
+/// Why a node that belongs to no cluster cannot join that of `client`, if its pin is the cause.
+pub(crate) fn wrong_pin(client: &Admin, status: &NodeStatus) -> Option<String> {
+    let (ours, theirs) = (format_id(client.cluster_id()?), status.required_cluster_id.as_ref()?);
+    (status.cluster_id.is_none() && *theirs != ours).then(|| {
+        format!("it cannot join cluster {ours}, because its --require-cluster-id is {theirs}: restart it with the right id")
+    })
 }
 
 /// Describes the node that responds at `address` in place of a member of the cluster `ours`.
@@ -109,12 +143,20 @@ fn moved(client: &Admin, Member { id, address: known, .. }: &Member, address: &s
 }
 
 /// Searches the endpoints for members that now advertise another address.
-async fn find_moved(client: &Admin, all: &mut [MemberReport], cluster: Option<&str>) {
+async fn find_moved(client: &Admin, all: &mut [MemberStatus], cluster: Option<&str>) {
     let mut endpoints = client.endpoints().to_vec();
     endpoints
         .retain(|endpoint| all.iter().all(|one| for_clients(&one.member.address) != for_clients(endpoint)));
-    let found = join_all(endpoints.iter().map(|endpoint| client.status(endpoint))).await;
-    for status in found.into_iter().flatten().filter(|status| status.cluster_id.as_deref() == cluster) {
+    let found = join_all(endpoints.iter().map(|endpoint| async move {
+        let sent_ms = now_ms();
+        let response = client.status_at(client.plan(Target::Once(endpoint), Safety::Read)).await.ok()?;
+        Some((offset_ms(response.clock_ms, sent_ms, now_ms()), response))
+    }));
+    for (clock_offset_ms, mut details) in found.await.into_iter().flatten() {
+        let Some(status) = details.status.take().filter(|status| status.cluster_id.as_deref() == cluster)
+        else {
+            continue;
+        };
         let NodeStatus { id, address, .. } = &status;
         let member = all.iter_mut().find(|one| one.member.id == *id);
         if let Some(one) = member.filter(|one| one.member.address != *address) {
@@ -129,7 +171,7 @@ async fn find_moved(client: &Admin, all: &mut [MemberReport], cluster: Option<&s
             };
             let text = other + &moved(client, &one.member, address);
             one.problem = Some(Problem { cause: Cause::Moved, text });
-            one.status = Some(status);
+            (one.status, one.details, one.clock_offset_ms) = (Some(status), details, Some(clock_offset_ms));
         }
     }
 }

@@ -19,46 +19,7 @@ use tonic_prost_build::Builder;
 type Files = Vec<(PathBuf, Vec<u8>)>;
 
 /// The types of `admin.proto` that `kv.proto` declares too, so that its clients need only one file.
-const SHARED_WITH_KV: &[&str] = &[
-    "Failure",
-    "BeginSessionRequest",
-    "Session",
-    "Consistency",
-    "BackupRequest",
-    "BackupPart",
-    "StatusRequest",
-    "StatusResponse",
-    "NodeStatus",
-    "NodeHealth",
-    "Fault",
-    "Latency",
-    "Queues",
-    "Membership",
-    "Member",
-    "PeerStatus",
-    "PeerError",
-    "Counters",
-    "AddMemberRequest",
-    "PromoteMembersRequest",
-    "RemoveMembersRequest",
-    "DemoteMembersRequest",
-    "MoveMemberRequest",
-    "ReplaceMemberRequest",
-    "MemberResponse",
-    "TransferRequest",
-    "TransferResponse",
-    "SnapshotRequest",
-    "SnapshotResponse",
-    "PurgeRequest",
-    "PurgeResponse",
-    "CampaignRequest",
-    "CampaignResponse",
-    "PauseRequest",
-    "ForgetLeaderRequest",
-    "ConfigRequest",
-    "ConfigResponse",
-    "DoneResponse",
-];
+const SHARED_WITH_KV: &[&str] = &["Failure", "BeginSessionRequest", "Session", "Consistency"];
 
 fn generate() -> Result<Files, Box<dyn Error>> {
     let builder = tonic_prost_build::configure;
@@ -90,8 +51,8 @@ fn generate() -> Result<Files, Box<dyn Error>> {
     ] {
         admin = admin.message_attribute(format!(".openconsensus.admin.v1.{message}"), derive);
     }
-    // These may grow. The released types are exhaustive.
-    for name in ["Diagnosis", "Condition", "Losses", "NodeLoss"] {
+    // These may grow.
+    for name in ["StatusResponse", "Condition", "Losses", "NodeLoss"] {
         admin = admin.type_attribute(format!(".openconsensus.admin.v1.{name}"), "#[non_exhaustive]");
     }
     let data = messages().bytes(".").extern_path(".openconsensus.admin.v1", "crate::proto");

@@ -1,9 +1,13 @@
 //! Runs the demo's load and import against a correct mock server, and against faulty ones.
 
+#[path = "../../../tests/it/script/admin.rs"]
+mod admin;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -87,7 +91,6 @@ type RpcResult<T> = Result<tonic::Response<T>, Status>;
 #[async_trait::async_trait]
 impl Kv for Server {
     type ApplyStreamStream = tokio_stream::Empty<Result<ApplyResponse, Status>>;
-    type BackupStream = tokio_stream::Empty<Result<BackupPart, Status>>;
     type ScanStream = tokio_stream::Empty<Result<ScanPage, Status>>;
     type WatchStream = tokio_stream::Empty<Result<WatchAnswer, Status>>;
 
@@ -164,71 +167,7 @@ impl Kv for Server {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn backup(&self, _: Request<BackupRequest>) -> RpcResult<Self::BackupStream> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
     async fn checksum(&self, _: Request<ChecksumRequest>) -> RpcResult<ChecksumResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn add_member(&self, _: Request<AddMemberRequest>) -> RpcResult<MemberResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn promote_members(&self, _: Request<PromoteMembersRequest>) -> RpcResult<MemberResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn remove_members(&self, _: Request<RemoveMembersRequest>) -> RpcResult<MemberResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn replace_member(&self, _: Request<ReplaceMemberRequest>) -> RpcResult<MemberResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn transfer(&self, _: Request<TransferRequest>) -> RpcResult<TransferResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<SnapshotResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn purge(&self, _: Request<PurgeRequest>) -> RpcResult<PurgeResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn demote_members(&self, _: Request<DemoteMembersRequest>) -> RpcResult<MemberResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn move_member(&self, _: Request<MoveMemberRequest>) -> RpcResult<MemberResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn campaign(&self, _: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn pause_elections(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn pause_heartbeats(&self, _: Request<PauseRequest>) -> RpcResult<DoneResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn forget_leader(&self, _: Request<ForgetLeaderRequest>) -> RpcResult<DoneResponse> {
-        Err(Status::unimplemented("not needed"))
-    }
-
-    async fn config(&self, _: Request<ConfigRequest>) -> RpcResult<ConfigResponse> {
         Err(Status::unimplemented("not needed"))
     }
 }
@@ -257,7 +196,9 @@ async fn run(fault: Fault) -> RunResult {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let incoming = TcpListenerStream::new(listener);
-    let service = KvServer::new(server.clone());
+    // An empty message is the default session.
+    let admin = |method: String| std::future::ready((method == "BeginSession").then(Vec::new)).boxed();
+    let service = admin::WithAdmin { kv: KvServer::new(server.clone()), admin };
     tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(service, incoming));
 
     let client = Client::new(vec![address.clone()], ClientOptions::default());

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use kv::proto as kv_proto;
 use kv_proto::kv_client::KvClient;
 use openconsensus_bench::Failure;
+use openconsensus_service::proto::NodeStatus;
+use openconsensus_service::{Admin, ClientOptions};
 use tonic::transport::{Channel, Endpoint};
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
@@ -130,16 +132,16 @@ fn applied(response: kv_proto::ApplyResponse) -> Result<(), Failure> {
     response.failure.map_or(Ok(()), |failure| Err(format!("not applied: {failure:?}").into()))
 }
 
+async fn kv_status(address: &str) -> Result<NodeStatus, Failure> {
+    Ok(Admin::new(vec![address.into()], ClientOptions::default()).status(address).await?)
+}
+
 /// Whether the process at `address` reports that it is the leader.
 pub(crate) async fn leads(side: Side, address: &str) -> Result<bool, Failure> {
-    let channel = channel(address).await?;
     match side {
-        Side::Kv => {
-            let response = KvClient::new(channel).status(kv_proto::StatusRequest {}).await?.into_inner();
-            Ok(response.status.is_some_and(|status| status.role == "leader"))
-        }
+        Side::Kv => Ok(kv_status(address).await?.role == "leader"),
         Side::Etcd => {
-            let mut node = MaintenanceClient::new(channel);
+            let mut node = MaintenanceClient::new(channel(address).await?);
             let status = node.status(etcd_proto::StatusRequest {}).await?.into_inner();
             Ok(status.header.is_some_and(|header| header.member_id == status.leader))
         }
@@ -166,9 +168,7 @@ pub(crate) async fn etcd_add(address: &str, peer: &str) -> Result<(), Failure> {
 pub(crate) async fn log_syncs(side: Side, address: &str) -> Result<u64, Failure> {
     match side {
         Side::Kv => {
-            let mut node = KvClient::new(channel(address).await?);
-            let status = node.status(kv_proto::StatusRequest {}).await?.into_inner().status;
-            let latencies = status.map(|status| status.latencies).unwrap_or_default();
+            let latencies = kv_status(address).await?.latencies;
             Ok(latencies.iter().find(|latency| latency.what == "disk.append").map_or(0, |l| l.count))
         }
         Side::Etcd => {

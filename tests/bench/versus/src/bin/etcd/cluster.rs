@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kv::client::{Client, ClientOptions};
-use kv::process::{Process, free_addresses, tail};
+use openconsensus_harness::{Process, free_addresses, tail};
 
 use openconsensus_bench::{Failure, processor_time_of, written_bytes_of};
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use kv::process::{Process, free_addresses};
 use openconsensus_bench::{Failure, written_bytes_of};
+use openconsensus_harness::{Process, free_addresses};
 
 use super::clients::{Endpoints, retry};
 use super::services::Service;
