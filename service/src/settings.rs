@@ -1,14 +1,14 @@
 //! The timeouts and limits of a node, which can be changed at runtime.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use openconsensus::{Config, ConfigError, Raft, Tuning};
+use openconsensus::{Config, Tuning};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::NodeTypes;
 use crate::process::logging;
+use crate::server::AnyRaft;
 
 /// The values of [`Config`] that are set most often.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -107,99 +107,80 @@ impl ConfigArgs {
 
     /// The configuration with these values. It is not validated.
     pub fn config(&self) -> Config {
-        self.config_with(Tuning::default())
+        // Clients find the leader, or ask a follower to proxy the whole call.
+        with_derived(self.set_in(Config { forward_writes: false, ..Config::default() }))
     }
 
-    fn config_with(&self, defaults: Tuning) -> Config {
-        let election = self.election_timeout_ms;
-
-        let snapshot_after_bytes = (0 < self.snapshot_after_bytes).then_some(self.snapshot_after_bytes);
+    /// The inverse of [`of`](Self::of). All other values of `config` stay.
+    fn set_in(&self, config: Config) -> Config {
         Config {
-            election_timeout_ms: election,
+            election_timeout_ms: self.election_timeout_ms,
             snapshot_after_entries: (0 < self.snapshot_after).then_some(self.snapshot_after),
-            snapshot_after_bytes,
+            snapshot_after_bytes: (0 < self.snapshot_after_bytes).then_some(self.snapshot_after_bytes),
             log_keep_entries: self.log_keep_entries,
             command_bytes_max: self.command_bytes,
             uncommitted_bytes_max: self.uncommitted_bytes,
             lease_clock_drift_ppm_max: self.lease_drift_ppm,
-            // Clients find the leader, or ask a follower to proxy the whole call.
-            forward_writes: false,
             tuning: Tuning {
                 heartbeat_interval_ms: self.heartbeat_interval_ms,
-                log_keep_bytes: snapshot_after_bytes.unwrap_or(defaults.log_keep_bytes),
-                // A deployment that needs a long election timeout also needs longer for a leadership transfer.
-                transfer_timeout_ms: defaults
-                    .transfer_timeout_ms
-                    .max(election.saturating_mul(2))
-                    .min(600_000),
-                log_hold_entries_max: self.log_hold_entries.max(self.log_keep_entries),
+                log_hold_entries_max: self.log_hold_entries,
                 apply_entries_max: self.apply_entries,
                 promotion_lag_entries_max: self.promotion_lag,
                 read_timeout_ms: self.read_timeout_ms,
                 write_stall_timeout_ms: self.write_stall_timeout_ms,
-                ..defaults
+                ..config.tuning
             },
+            ..config
         }
     }
 }
 
+/// Sets the values that the flags imply.
+fn with_derived(mut config: Config) -> Config {
+    let (tuning, defaults) = (&mut config.tuning, Tuning::default());
+    tuning.log_keep_bytes = config.snapshot_after_bytes.unwrap_or(defaults.log_keep_bytes);
+    // A deployment that needs a long election timeout also needs longer for a leadership transfer.
+    tuning.transfer_timeout_ms =
+        defaults.transfer_timeout_ms.max(config.election_timeout_ms.saturating_mul(2)).min(600_000);
+    tuning.log_hold_entries_max = tuning.log_hold_entries_max.max(config.log_keep_entries);
+    config
+}
+
 /// The settings that can be changed at runtime. Their names are those of the options of `serve`, and `log`.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    args: Arc<Mutex<ConfigArgs>>,
+///
+/// It keeps no copy of their values, because the application may reconfigure its node too.
+pub(crate) struct Settings {
     /// The command limit at startup. The request limits were derived from it, so it cannot be exceeded later.
     command_bytes_max: u64,
-    /// The source of the values that have no name here.
-    tuning: Tuning,
+    /// Whether the configuration is from flags, some of which imply further values.
+    is_from_flags: bool,
+    /// Held during a change.
+    changing: Mutex<()>,
 }
 
 /// The name of the log filter's setting.
 const LOG: &str = "log";
 
 impl Settings {
-    /// The settings of a node that starts with `args`.
-    pub fn new(args: ConfigArgs) -> Self {
-        Self {
-            command_bytes_max: args.command_bytes,
-            args: Arc::new(Mutex::new(args)),
-            tuning: Tuning::default(),
-        }
-    }
-
     /// The settings of a node that starts with `config`.
-    pub(crate) fn of(config: &Config) -> Self {
-        Self { tuning: config.tuning, ..Self::new(ConfigArgs::of(config)) }
+    pub(crate) fn new(config: &Config, is_from_flags: bool) -> Self {
+        Self { command_bytes_max: config.command_bytes_max, is_from_flags, changing: Mutex::default() }
     }
 
     /// The current values. One that is derived from others is empty.
-    pub fn values(&self) -> BTreeMap<String, String> {
-        let args = self.args.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut values = texts(&fields(&args));
+    pub(crate) fn values(&self, raft: &AnyRaft) -> BTreeMap<String, String> {
+        let _complete = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = texts(&fields(&ConfigArgs::of(&raft.config())));
         values.insert(LOG.into(), logging::filter());
         values
     }
 
-    /// Applies `changes` to `raft`: all of them, or none if one is invalid.
-    ///
-    /// # Errors
-    ///
-    /// A name is unknown, or a value is invalid. The message says what is allowed.
-    pub fn change<C: NodeTypes>(
-        &self,
-        raft: &Raft<C>,
-        changes: BTreeMap<String, String>,
-    ) -> Result<(), String> {
-        self.change_with(changes, &|config| raft.reconfigure(config))
-    }
-
-    pub(crate) fn change_with(
-        &self,
-        changes: BTreeMap<String, String>,
-        reconfigure: &dyn Fn(Config) -> Result<(), ConfigError>,
-    ) -> Result<(), String> {
-        let mut args = self.args.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut fields = fields(&args);
-        let mut next = args.clone();
+    /// Applies `changes` to `raft`: all of them, or none if one is invalid. An error says what is allowed.
+    pub(crate) fn change(&self, raft: &AnyRaft, changes: BTreeMap<String, String>) -> Result<(), String> {
+        let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (current, names_value) = (raft.config(), changes.keys().any(|name| name != LOG));
+        let mut next = ConfigArgs::of(&current);
+        let mut fields = fields(&next);
         let mut log = None;
         for (name, value) in changes {
             if name == LOG {
@@ -220,14 +201,19 @@ impl Settings {
             next = serde_json::from_value(fields.clone().into())
                 .map_err(|_| format!("{name} is empty, but has no derived default: give a number"))?;
         }
-        if self.command_bytes_max < next.command_bytes {
+        if names_value && self.command_bytes_max < next.command_bytes {
             return Err(format!(
                 "command-bytes is {}: the node was started for commands of {} bytes; restart it for longer ones",
                 next.command_bytes, self.command_bytes_max
             ));
         }
-        reconfigure(next.config_with(self.tuning)).map_err(|error| error.to_string())?;
-        *args = next;
+        if names_value {
+            // A value that the application has chosen is implied by no flag.
+            let derives = self.is_from_flags && with_derived(current.clone()).tuning == current.tuning;
+            let next = next.set_in(current);
+            raft.reconfigure(if derives { with_derived(next) } else { next })
+                .map_err(|error| error.to_string())?;
+        }
         log.into_iter().for_each(logging::change);
         Ok(())
     }

@@ -319,7 +319,7 @@ impl<P: Service> NodeBuilder<P> {
     }
 
     pub(super) fn settings(&self) -> Settings {
-        self.plan.args.clone().map_or_else(|| Settings::of(&self.plan.config), Settings::new)
+        Settings::new(&self.plan.config, self.plan.args.is_some())
     }
 }
 

@@ -306,10 +306,10 @@ impl AdminCalls {
         self.counted("clear_divergence", proto::DoneResponse { failure })
     }
 
-    pub(super) async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
-        let changed = self.settings.change_with(request.changes, &|config| self.raft.reconfigure(config));
+    async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
+        let changed = self.settings.change(&self.raft, request.changes);
         let failure = changed.err().map(refused);
-        self.counted("config", proto::ConfigResponse { failure, values: self.settings.values() })
+        self.counted("config", proto::ConfigResponse { failure, values: self.settings.values(&self.raft) })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The builder: leader tasks, failures and restarts.
 
+mod config;
 mod files;
 #[cfg(target_os = "linux")]
 mod kills;
