@@ -20,6 +20,9 @@ use crate::store::{Identity, Store};
 
 const REJECTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+const NO_FOUNDER: &str = "all hosts in --join are empty. For a new deployment, start the first host once without --join; otherwise \
+                          check the volumes";
+
 /// The control-plane state of a host.
 pub(super) struct Control {
     identity_at_start: Identity,
@@ -254,6 +257,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let Inner { client, control, runtime, .. } = &*self.inner;
         let attempt = |address: String| async move { self.report_to(&address, report, evidence).await };
         let result = client.with_directory(attempt).await;
+        let lacks_founder = result.is_err() && self.knows_only_empty_hosts().await;
         let mut contact = lock(&control.contact);
         match &result {
             Ok(_) => {
@@ -262,6 +266,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             Err(error) => {
                 let error = match &contact.address_error {
                     Some(cause) => error.caused_by(cause),
+                    None if lacks_founder => error.caused_by(NO_FOUNDER),
                     None => error.to_string(),
                 };
                 tracing::warn!(%error, "cannot report to the directory");
@@ -270,6 +275,24 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             }
         }
         result.ok()
+    }
+
+    /// Whether this host is empty, and all that it may join respond without a deployment. One that is down may have the data.
+    async fn knows_only_empty_hosts(&self) -> bool {
+        let Inner { client, host, .. } = &*self.inner;
+        if self.deployment().is_some() || !host.nodes().is_empty() {
+            return false;
+        }
+        for address in client.directory_hosts() {
+            let hello = client.transport().control(&address, Query::Hello(None)).await;
+            if !matches!(
+                client.transport().flatten(&address, hello),
+                Ok(Outcome::Hello { deployment: None, .. })
+            ) {
+                return false;
+            }
+        }
+        true
     }
 
     async fn report_to(&self, address: &str, report: &Report, evidence: &Evidence) -> Result<Reply, Failure> {

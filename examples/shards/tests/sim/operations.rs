@@ -288,3 +288,18 @@ fn commands_report_unknown_ids() {
     );
     assert!(site.ask(&host, "merge 0").unwrap_err().contains("directory"));
 }
+
+#[test]
+fn empty_hosts_that_join_each_other_name_the_missing_step() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2).unwrap());
+    let hosts = [0, 1].map(|at| {
+        let line =
+            format!("serve {} --listen {} --join {},{}", at + 1, addresses[at], addresses[0], addresses[1]);
+        Host::spawn(
+            Command::new(SHARDS).args(line.split(' ')).arg("--data-dir").arg(dir.path().join(at.to_string())),
+        )
+    });
+    for host in &hosts {
+        until("the advice", || host.stderr().contains("start the first host once without --join"));
+    }
+}
