@@ -1,7 +1,7 @@
 # The gates that `.ci/run --full` adds.
 
 # These leave much of the CPU idle.
-readonly FULL_WAITING_GATES=(nemesis python_clients systemd kubernetes processes ignored)
+readonly FULL_WAITING_GATES=(nemesis python_clients browser systemd kubernetes processes ignored)
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked minimum package licences workflows)
 # These run last, because they would starve a gate of low priority until it times out.
@@ -46,6 +46,12 @@ gate_python_clients() { # The Python clients work with the programs.
   for directory in service/python examples/*/python; do
     step python -m unittest discover -s "$directory"
   done
+}
+
+gate_browser() { # The dashboards tell the truth in Chromium: on a lost quorum or zone, a partition and a hung node, and on a phone.
+  need_chromium
+  need_programs
+  SCREENSHOTS=$PWD/target/ci/browser python3 -B -m unittest discover -s tests/tools/browser
 }
 
 gate_samples() { # A few seeds of the engine and driver simulators, beyond those in `test`.

@@ -30,6 +30,14 @@ need_promtool() {
   rm -r "$TOOLS/apt"
 }
 
+# Installs Debian's Chromium and its driver, unless a driver is in PATH. Unlike the other tools, they need root.
+need_chromium() {
+  if command -v chromedriver >/dev/null; then return; fi
+  [ "$EUID" = 0 ] || skip "chromedriver is not in PATH, and only root can install the packages chromium and chromium-driver"
+  apt-get -qq update
+  DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends chromium chromium-driver fonts-dejavu-core
+}
+
 # Installs etcd, the Kubernetes control plane and kubectl from conda-forge. Starts no server.
 need_kubernetes() {
   local version=1.34

@@ -1,11 +1,6 @@
-//! The dashboard: its JSON data, and the page as a browser renders it.
+//! The dashboard's data. `tests/tools/browser` tests its page.
 
-use std::env;
-use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use openconsensus_harness::{Signal, send_signal};
@@ -34,7 +29,7 @@ pub(crate) fn until_dashboard(address: &str, what: &str, is_shown: impl Fn(&Valu
 }
 
 fn is_healthy(data: &Value) -> bool {
-    data["leader"].is_u64() && data["attention"] == serde_json::json!([])
+    data["writes"]["state"] == "yes" && data["attention"] == serde_json::json!([])
 }
 
 #[test]
@@ -49,6 +44,9 @@ fn dashboard_reports_all_nodes_and_leader_failure() {
     assert_eq!(before["host"], format!("node {}", cluster.nodes[other].id));
     let event = before["events"][0]["what"].as_str().unwrap();
     assert!(event.starts_with(&format!("node {id} leads in term ")), "{before}");
+
+    let (_, _, page) = http_request(&address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+    assert!(!page.contains("://"), "the page refers to an external resource");
 
     cluster.nodes[leader].kill();
     let after = until_dashboard(&address, "another leader", |data| {
@@ -101,105 +99,4 @@ fn demo_serves_dashboard() {
     assert_eq!(data["host"], "the demonstration");
     send_signal(demo.id(), Signal::Terminate).unwrap();
     demo.wait().unwrap();
-}
-
-/// Finds Chromium or Chrome in `PATH`.
-fn browser() -> Option<PathBuf> {
-    let directories: Vec<PathBuf> = env::split_paths(&env::var_os("PATH")?).collect();
-    let names = ["chromium", "chromium-browser", "google-chrome"];
-    names
-        .iter()
-        .flat_map(|name| directories.iter().map(move |directory| directory.join(name)))
-        .find(|path| path.exists())
-}
-
-/// Returns the DOM after five seconds of virtual time.
-fn render(browser: &PathBuf, address: &str) -> String {
-    let profile = tempfile::tempdir().unwrap();
-    let mut command = Command::new(browser);
-    command.args([
-        "--headless",
-        "--disable-gpu",
-        "--disable-quic",
-        "--no-first-run",
-        "--enable-logging=stderr",
-    ]);
-    command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
-    command.arg(format!("--user-data-dir={}", profile.path().display()));
-    if fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) {
-        // Chromium does not start as root otherwise.
-        command.arg(concat!("--no-", "sand", "box"));
-    }
-    command.args(["--virtual-time-budget=5000", "--dump-dom", &format!("http://{address}/")]);
-    let output = command.output().unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() && !errors.contains("Uncaught") && !errors.contains("Refused"),
-        "{errors}"
-    );
-    String::from_utf8(output.stdout).unwrap()
-}
-
-/// Waits until the rendered page contains all `texts`.
-#[track_caller]
-fn until_page_contains(browser: &PathBuf, address: &str, texts: &[&str]) {
-    until("the page", || {
-        let page = render(browser, address);
-        let missing = texts.iter().find(|text| !page.contains(**text));
-        missing.map_or(Ok(()), |text| Err(format!("{text:?} is not in {page}")))
-    });
-}
-
-/// Serves `page` once and then closes the port, like a node that exits. Returns the address.
-fn serve_once(page: String) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        // Skip speculative connections, on which the browser sends no request.
-        let mut requests = listener
-            .incoming()
-            .flatten()
-            .filter_map(|mut stream| (0 < stream.read(&mut [0; 4096]).ok()?).then_some(stream));
-        let head = format!("HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: {}", page.len());
-        write!(requests.next().unwrap(), "{head}\r\n\r\n{page}").unwrap();
-    });
-    address
-}
-
-#[test]
-fn browser_renders_cluster_and_outages() {
-    let Some(browser) = browser() else {
-        // Write directly, because the test harness hides `eprintln!` output of passing tests.
-        writeln!(std::io::stderr(), "NOT TRIED: the page in a browser, because Chromium is not installed")
-            .unwrap();
-        return;
-    };
-    let mut cluster = Cluster::start(3, &DASHBOARD);
-    let leader = cluster.leader();
-    let (node, lost) = ((leader + 1) % 3, (leader + 2) % 3);
-    let address = dashboard_address(&cluster.nodes[node]).to_owned();
-    let names: Vec<String> =
-        cluster.nodes.iter().map(|node| format!("{} at {}", node.id, node.address)).collect();
-    let no_outage_banner = r#"<p id="lost" role="alert"></p>"#;
-    let healthy = ["leads in term", "3 of 3 nodes respond", ">Nothing.</li>", no_outage_banner];
-    until_page_contains(
-        &browser,
-        &address,
-        &[&healthy[..], &names.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
-    );
-
-    cluster.nodes[lost].kill();
-    let degraded = [
-        "2 of 3 nodes respond",
-        "does not respond to the leader",
-        ">no response</td>",
-        ">unreachable</td>",
-        ">no</td>",
-    ];
-    until_page_contains(&browser, &address, &degraded);
-
-    let (_, _, text) = http_request(&address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n");
-    assert!(!text.contains("://"), "the page refers to an external resource");
-    let page = render(&browser, &serve_once(text));
-    assert!(page.contains("The node has not responded since"), "{page}");
 }
