@@ -22,7 +22,7 @@ use wire::codec;
 
 pub use config::GrpcConfig;
 pub use connection::client_dialer::Dialer;
-pub use connection::connector::{ByteStream, Connector};
+pub use connection::connector::{ByteStream, Connector, Untrusted};
 pub use connection::endpoint::{AddressError, Endpoint};
 pub use connection::guarded::ByteCounts;
 pub use network::{GrpcNetwork, NewNetworkError};
@@ -35,6 +35,9 @@ pub use receive::router::{Next, Services};
 pub use receive::socket::Listener;
 pub use runtime::with_tokio;
 pub use send::peer::{PeerError, PeerErrorKind, PeerStatus};
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+pub use tls::CertificateSummary;
 #[cfg(feature = "tls")]
 pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus, admin_dns_name};
 pub use wire::versions::{WIRE_VERSION, WIRE_VERSIONS};

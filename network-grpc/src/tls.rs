@@ -37,6 +37,7 @@ use chain::Side;
 use files::Loaded;
 
 pub(crate) use accept::{Credentials, Transport, accept};
+pub use certificate::CertificateSummary;
 pub use files::TlsError;
 pub use names::{Subject, admin_dns_name};
 pub use status::TlsStatus;

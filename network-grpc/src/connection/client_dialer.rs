@@ -23,6 +23,7 @@ pub struct Dialer {
     tls: Option<Tls>,
     keepalive: Keepalive,
     counts: Option<ByteCounts>,
+    connect_timeout: Duration,
 }
 
 impl Default for Dialer {
@@ -33,6 +34,7 @@ impl Default for Dialer {
             tls: None,
             keepalive: Keepalive::new(Duration::from_secs(5), Duration::from_secs(5)),
             counts: None,
+            connect_timeout: Duration::MAX,
         }
     }
 }
@@ -52,6 +54,13 @@ impl Dialer {
         Self { keepalive: Keepalive::new(interval, timeout), ..self }
     }
 
+    /// Limits each attempt to connect. Unlike the timeout of an [`Endpoint`], it fails with a [`tonic::ConnectError`], which shows that
+    /// no request was sent.
+    #[must_use]
+    pub fn with_connect_timeout(self, connect_timeout: Duration) -> Self {
+        Self { connect_timeout, ..self }
+    }
+
     /// Adds the bytes of its connections to `counts`.
     #[must_use]
     pub fn with_byte_counts(self, counts: ByteCounts) -> Self {
@@ -68,9 +77,15 @@ impl Dialer {
         let (dialer, uri) = (self.clone(), endpoint.uri());
         let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
         let is_http = uri.scheme_str() == Some("http");
-        self.keepalive
-            .connect(endpoint, self.counts.clone(), move || dialer.clone().open(is_http, address.clone()))
-            .await
+        let dial = move || {
+            let (limit, opening) = (dialer.connect_timeout, dialer.clone().open(is_http, address.clone()));
+            async move {
+                let late =
+                    || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
+                tokio::time::timeout(limit, opening).await.map_err(|_| late())?
+            }
+        };
+        self.keepalive.connect(endpoint, self.counts.clone(), dial).await
     }
 
     async fn open(self, is_http: bool, address: String) -> io::Result<Box<dyn ByteStream>> {

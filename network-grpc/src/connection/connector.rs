@@ -1,5 +1,6 @@
 //! `Connector`: the extension point for transports other than plain TCP.
 
+use std::error::Error;
 use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,8 +21,7 @@ pub trait Connector: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Return [`PermissionDenied`](io::ErrorKind::PermissionDenied) if the remote side is not that node, or rejects
-    /// this one.
+    /// Convert an [`Untrusted`] into the error if the remote side is not that node, or rejects this one.
     async fn connect(&self, id: &str, address: &str) -> io::Result<Box<dyn ByteStream>>;
 
     /// The maximum age of a connection, before which it is replaced without losing messages. The default is unlimited.
@@ -33,6 +33,30 @@ pub trait Connector: Send + Sync + 'static {
     /// [`connection_age_max`](Self::connection_age_max) until it can be replaced. The default is `false`.
     fn revalidates(&self) -> bool {
         false
+    }
+}
+
+/// Why a connection was not opened: one side has rejected the other's identity. Nothing was sent on it.
+///
+/// It converts into an [`io::Error`]. The kind of that error says nothing, because a firewall also causes `PermissionDenied`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Untrusted(pub String);
+
+impl Untrusted {
+    /// Whether `error` or one of its sources was made from this type.
+    pub fn is_cause_of(error: &(dyn Error + 'static)) -> bool {
+        // The `source` of an `io::Error` skips the error that it wraps.
+        let wrapped = error.downcast_ref().and_then(io::Error::get_ref);
+        error.is::<Self>()
+            || wrapped.is_some_and(|wrapped| Self::is_cause_of(wrapped))
+            || error.source().is_some_and(Self::is_cause_of)
+    }
+}
+
+impl From<Untrusted> for io::Error {
+    fn from(untrusted: Untrusted) -> Self {
+        Self::new(io::ErrorKind::PermissionDenied, untrusted)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::fmt;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -10,7 +9,7 @@ use futures::future::BoxFuture;
 use tonic::transport::{Channel, Uri};
 
 use crate::config::GrpcConfig;
-use crate::connection::connector::Connector;
+use crate::connection::connector::{Connector, Untrusted};
 use crate::connection::keepalive::Keepalive;
 use crate::send::peer::PeerErrorKind;
 
@@ -92,17 +91,7 @@ pub(crate) enum ConnectError {
 impl ConnectError {
     /// `Refused` if a side rejected the other's identity, and otherwise `Unreachable`.
     pub(crate) fn kind(&self) -> PeerErrorKind {
-        let mut next: Option<&(dyn Error + 'static)> = Some(self);
-        while let Some(error) = next {
-            if error
-                .downcast_ref()
-                .is_some_and(|error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied)
-            {
-                return PeerErrorKind::Refused;
-            }
-            next = error.source();
-        }
-        PeerErrorKind::Unreachable
+        if Untrusted::is_cause_of(self) { PeerErrorKind::Refused } else { PeerErrorKind::Unreachable }
     }
 }
 

@@ -9,12 +9,31 @@ pub(super) const DIGITAL_SIGNATURE: u8 = 0x80;
 pub(super) const KEY_CERT_SIGN: u8 = 0x04;
 pub(super) const CRL_SIGN: u8 = 0x02;
 
+/// The holder of a certificate, and its expiry.
+#[derive(Clone, Debug)]
+pub struct CertificateSummary {
+    /// The subject and the public key, as they follow each other in the certificate, without the subject's tag and length.
+    pub subject_and_key: Vec<u8>,
+    /// In seconds since the Unix epoch.
+    pub not_after: u64,
+}
+
+impl CertificateSummary {
+    /// `None` unless `der` is a certificate.
+    pub fn of(der: &[u8]) -> Option<Self> {
+        let Certificate { subject, public_key, not_after, .. } = Certificate::parse(&der.into()).ok()?;
+        Some(Self { subject_and_key: [subject, public_key].concat(), not_after })
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Certificate {
     pub(super) der: CertificateDer<'static>,
     pub(super) serial: Vec<u8>,
     pub(super) issuer: Vec<u8>,
     pub(super) subject: Vec<u8>,
+    /// The algorithm and the key.
+    public_key: Vec<u8>,
     /// In seconds since the Unix epoch.
     pub(super) not_before: u64,
     pub(super) not_after: u64,
@@ -54,6 +73,7 @@ impl Certificate {
         let (not_before, not_after) =
             fields.next().read_sequence(|times| Ok((time(times.next())?, time(times.next())?)))?;
         let subject = content(fields.next())?;
+        let public_key = fields.next().read_der()?;
         let mut extensions = Extensions::default();
         while let Some(field) = fields.read_optional(|field| field.read_tagged_der())? {
             if field.tag() == Tag::context(3) {
@@ -63,7 +83,7 @@ impl Certificate {
             }
         }
         let (der, is_version_1) = (der.clone().into_owned(), version.unwrap_or(0) == 0);
-        Ok(Self { der, serial, issuer, subject, not_before, not_after, extensions, is_version_1 })
+        Ok(Self { der, serial, issuer, subject, public_key, not_before, not_after, extensions, is_version_1 })
     }
 
     pub(super) fn allows(&self, key_usage: u8) -> bool {

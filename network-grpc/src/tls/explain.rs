@@ -6,6 +6,7 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError as CertError, Erro
 
 use super::chain::Defect;
 use super::{Tls, TlsConfig};
+use crate::connection::connector::Untrusted;
 
 /// Why a certificate is rejected. The text continues "the certificate".
 pub(super) fn defect(error: &Error) -> String {
@@ -89,6 +90,6 @@ impl Tls {
                 );
             }
         };
-        io::Error::new(io::ErrorKind::PermissionDenied, text)
+        Untrusted(text).into()
     }
 }

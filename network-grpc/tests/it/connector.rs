@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures::channel::mpsc;
 use futures::stream;
 use openconsensus::{NetworkError, PostcardCodec, RaftNetwork, snapshot_stream};
-use openconsensus_network_grpc::{ByteStream, Connector, GrpcConfig, GrpcNetwork, PeerErrorKind};
+use openconsensus_network_grpc::{ByteStream, Connector, GrpcConfig, GrpcNetwork, PeerErrorKind, Untrusted};
 use tokio::io::DuplexStream;
 use tokio::time::{Instant, sleep};
 use tonic::Request;
@@ -184,4 +184,27 @@ async fn peers_that_have_left_are_dropped_with_their_tasks() {
     let (peers, tasks) = (network.peers(), tokio::runtime::Handle::current().metrics().num_alive_tasks());
     assert!(peers.len() <= 128 && tasks < 160, "{} peers and {tasks} tasks", peers.len());
     assert!(peers[&2].urgent_connected && peers.contains_key(&3) && peers.contains_key(&360));
+}
+
+/// Fails every attempt.
+struct Failing(fn() -> io::Error);
+
+#[async_trait]
+impl Connector for Failing {
+    async fn connect(&self, _: &str, _: &str) -> io::Result<Box<dyn ByteStream>> {
+        Err(self.0())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn firewall_is_not_taken_for_a_rejected_identity() {
+    for (connector, expected) in [
+        (Failing(|| io::ErrorKind::PermissionDenied.into()), PeerErrorKind::Unreachable),
+        (Failing(|| Untrusted("another node".into()).into()), PeerErrorKind::Refused),
+    ] {
+        let network = GrpcNetwork::<Blob, PostcardCodec>::with_connector(config(), connector, 1).unwrap();
+        network.send(2, Some(&"two:1".to_owned()), vec![heartbeat(1)]);
+        eventually("an error", || network.last_error(2).is_some()).await;
+        assert_eq!(network.last_error(2).unwrap().kind, expected);
+    }
 }

@@ -6,6 +6,7 @@ mod common;
 #[cfg(feature = "zstd")]
 mod compression;
 mod connector;
+mod lifetimes;
 mod links;
 mod messages;
 mod owner;

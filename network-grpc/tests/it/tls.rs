@@ -3,6 +3,7 @@
 mod age;
 mod chains;
 mod clients;
+mod dialer;
 mod renewal;
 mod revocation;
 mod roles;

@@ -170,8 +170,7 @@ impl Rejections {
 
 impl Connection {
     /// The address of a call's first attempt. `None` if there is no endpoint.
-    #[doc(hidden)]
-    pub fn address_for(&self, target: Target<'_>) -> Option<String> {
+    pub(crate) fn address_for(&self, target: Target<'_>) -> Option<String> {
         match target {
             Target::Leader | Target::Any => {
                 self.connections.read(|router, _| router.route().map(str::to_owned))
@@ -185,8 +184,7 @@ impl Connection {
     /// # Errors
     ///
     /// The failure of the last response, or why there is none. Only `SESSION_OVER` is returned as a response.
-    #[doc(hidden)]
-    pub async fn call<R, F, Fut>(&self, plan: Plan<'_>, send: F) -> Result<R, ClientError>
+    pub(crate) async fn call<R, F, Fut>(&self, plan: Plan<'_>, send: F) -> Result<R, ClientError>
     where
         R: Fallible,
         F: Fn(Stub) -> Fut,
@@ -411,6 +409,10 @@ fn classify_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt
     let reason = describe(status);
     if is_untrusted(status) {
         return Attempt::Unfit(reason);
+    }
+    // tonic derives a code from the failure of a connection too, and only that of a node says what became of the request.
+    if is_broken(status) && !is_not_sent(status) {
+        return unknown(safety, format!("{address}: {reason}"));
     }
     if is_not_sent(status) || matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) {
         return Attempt::NotSent(reason);

@@ -217,13 +217,12 @@ impl Connections {
 
     fn dial(&self, address: &str, background: Option<&'static Handle>) -> Wire {
         let (counts, timeout, address) = (ByteCounts::default(), self.0.dial_timeout, address.to_owned());
-        let dialer = self.0.dialer.clone().with_byte_counts(counts.clone());
+        let dialer = self.0.dialer.clone().with_byte_counts(counts.clone()).with_connect_timeout(timeout);
         let dial = async move {
             let endpoint = Endpoint::from_shared(format!("http://{address}"))
                 .map_err(|error| Status::invalid_argument(format!("{address} is not host:port: {error}")))?
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .connect_timeout(timeout);
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
             dialer.connect(endpoint).await.map_err(|error| Status::from_error(Box::new(error)))
         };
         // A connection belongs to the runtime that opens it.

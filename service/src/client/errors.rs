@@ -1,16 +1,13 @@
 //! What a gRPC error says about its request.
 
 use std::error::Error;
-use std::io;
 
-use openconsensus_network_grpc::CONNECTION_LIMIT_KEY;
+use openconsensus_network_grpc::{CONNECTION_LIMIT_KEY, Untrusted};
 use tonic::{Code, Status};
 
 /// Whether either side has rejected the other's certificate, or its lack of one.
 pub(crate) fn is_untrusted(status: &Status) -> bool {
-    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    status.code() == Code::Unauthenticated
-        || causes(status).any(|error| error.downcast_ref().is_some_and(is_denied))
+    status.code() == Code::Unauthenticated || Untrusted::is_cause_of(status)
 }
 
 /// Whether the connection has failed. If not, the node has sent the status.
@@ -27,16 +24,10 @@ pub(super) fn is_over_limit(status: &Status) -> bool {
 pub(crate) fn is_not_sent(status: &Status) -> bool {
     causes(status).any(|error| {
         // Connecting failed.
-        error.is::<tonic::ConnectError>() || is_connect_timeout(error)
+        error.is::<tonic::ConnectError>()
             // The connection closed while the request was still queued.
             || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
     })
-}
-
-/// tonic has no error type for a connect timeout, but none of its other errors wraps `Elapsed` in an `io::Error`.
-fn is_connect_timeout(error: &(dyn Error + 'static)) -> bool {
-    let inner = error.downcast_ref().and_then(io::Error::get_ref);
-    inner.is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
 }
 
 /// The message of `status`, followed by the causes that it omits.

@@ -5,9 +5,9 @@ use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::Path;
 
+use openconsensus_network_grpc::CertificateSummary;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use yasna::parse_der;
 
 use crate::process::outcome::{Failure, Result, say};
 
@@ -21,12 +21,12 @@ pub(super) fn renew(
 ) -> Result<()> {
     let failed = |error: io::Error| Failure::negative(format!("cannot renew {}: {error}", path.display()));
     let mut file = super::read_bounded(path).map_err(failed)?;
-    let own = Summary::of(renewed.der()).expect("rcgen writes valid certificates");
+    let own = CertificateSummary::of(renewed.der()).expect("rcgen writes valid certificates");
     let versions = blocks(&file).filter_map(|range| {
-        let summary = Summary::of(&CertificateDer::from_pem_slice(&file[range.clone()]).ok()?)?;
+        let summary = CertificateSummary::of(&CertificateDer::from_pem_slice(&file[range.clone()]).ok()?)?;
         (summary.subject_and_key == own.subject_and_key).then_some((summary.not_after, range))
     });
-    let (pem, der) = (renewed.pem(), own.subject_and_key.concat());
+    let (pem, der) = (renewed.pem(), &own.subject_and_key);
     match versions.max_by_key(|(not_after, _)| *not_after) {
         None if file.windows(der.len()).any(|bytes| bytes == der) => {
             say!("warning: the CA in {} is DER, so it is not renewed", path.display())?;
@@ -37,7 +37,7 @@ pub(super) fn renew(
                 path.display()
             )));
         }
-        Some((not_after, _)) if needed_until <= not_after => {}
+        Some((not_after, _)) if u64::try_from(needed_until).unwrap_or(0) <= not_after => {}
         Some((_, range)) => {
             file.splice(range, pem.trim_end().bytes());
             replace(path, &file).map_err(failed)?;
@@ -70,24 +70,4 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     new.as_file().sync_all()?;
     new.persist(&path)?;
     openconsensus_store_common::files::sync_dir(&path.with_file_name(""))
-}
-
-struct Summary {
-    subject_and_key: [Vec<u8>; 2],
-    not_after: i64,
-}
-
-impl Summary {
-    /// `None` unless `der` is a version 3 certificate (RFC 5280, section 4.1).
-    fn of(der: &[u8]) -> Option<Self> {
-        let fields = |der: &[u8]| parse_der(der, |all| all.collect_sequence_of(|one| one.read_der())).ok();
-        let signed = fields(fields(der)?.first()?)?;
-        let [_version, _serial, _algorithm, _issuer, validity, subject, key, ..] = &signed[..] else {
-            return None;
-        };
-        let end = fields(validity)?.pop()?;
-        let end = parse_der(&end, |time| Ok(*time.read_utctime()?.datetime()))
-            .or_else(|_| parse_der(&end, |time| Ok(*time.read_generalized_time()?.datetime())));
-        Some(Self { subject_and_key: [subject.clone(), key.clone()], not_after: end.ok()?.unix_timestamp() })
-    }
 }
