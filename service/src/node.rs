@@ -7,8 +7,7 @@ mod compare;
 pub(crate) mod discovery;
 mod disk_full;
 mod exposition;
-#[doc(hidden)]
-pub mod fencing;
+pub(crate) mod fencing;
 mod gate;
 mod handle;
 pub(crate) mod id_file;
@@ -127,7 +126,16 @@ impl<P: Service> Node<P> {
     /// Transfers leadership if this node leads, responds to pending calls, saves the state, closes the stores and frees the ports.
     /// It waits up to 20 s for running queries, which may keep the stores locked.
     pub async fn shutdown(self) {
-        self.running.shutdown().await;
+        let Self { handle, running } = self;
+        running.shutdown().await;
+        let cluster = handle.raft().metrics().latest().membership.membership.cluster();
+        let save =
+            move || handle.store().save_history(&handle.admin().info().data_dir, handle.reader(), cluster);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await {
+            tracing::warn!(
+                "subscribers that lag cannot resume here, because their history was not saved: {error}"
+            );
+        }
     }
 }
 

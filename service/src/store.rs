@@ -14,7 +14,7 @@ mod tables;
 use std::io;
 use std::path::Path;
 
-use openconsensus::{EntryCodec, Index, RaftLogStorage, RaftStateMachine, TypeConfig};
+use openconsensus::{ClusterId, EntryCodec, Index, RaftLogStorage, RaftStateMachine, TypeConfig};
 use openconsensus_store_common::{About, files};
 use openconsensus_store_state::{SendConfig, StoreKind};
 use openconsensus_wal::disk::ReadOnly;
@@ -146,6 +146,13 @@ pub trait Store: Send + Sync + 'static {
     fn explain(&self, dir: &Path, error: &OpenError) -> String {
         let _ = dir;
         error.to_string()
+    }
+
+    /// Called after a graceful stop of the node in `dir`, for what [`Recorded`](crate::Recorded) keeps in memory.
+    #[doc(hidden)]
+    fn save_history(&self, dir: &Path, reader: &Self::Reader, cluster: ClusterId) -> io::Result<()> {
+        let _ = (dir, reader, cluster);
+        Ok(())
     }
 }
 

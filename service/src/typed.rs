@@ -3,6 +3,7 @@
 mod data;
 mod prelude;
 mod recorded;
+pub(crate) mod saved;
 
 use std::io;
 
@@ -11,7 +12,7 @@ use crate::metrics::clock::now_ms;
 use crate::store::Queryable;
 use crate::{Application, BoxError, LogTime, NodeHandle, Service, Services, proto};
 
-pub use recorded::{Recorded, RecordedMachine, RecordedReader};
+pub use recorded::{Recorded, RecordedReader};
 
 impl<A: Application> Service for A {
     type Store = Recorded<A::Store>;

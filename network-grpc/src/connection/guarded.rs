@@ -9,6 +9,10 @@ use std::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// A reader yields after so many bytes. HTTP/2 would otherwise read a whole socket buffer before any call can take its frames, and it
+/// closes a connection with too many small ones unread.
+const BURST_BYTES_MAX: usize = 128 << 10;
+
 /// The activity on a stream since its guard last reset these fields.
 #[derive(Default)]
 pub(crate) struct Traffic {
@@ -47,6 +51,8 @@ pub(crate) struct Guarded<S, T = ()> {
     guard: BoxFuture<'static, String>,
     lingers: bool,
     is_shut_down: bool,
+    /// What was read since a read last returned `Pending`.
+    burst_bytes: usize,
     /// A value that is dropped together with the stream.
     pub(crate) attachment: T,
 }
@@ -64,6 +70,7 @@ impl<S: Unpin, T> Guarded<S, T> {
             counts: None,
             lingers: false,
             is_shut_down: false,
+            burst_bytes: 0,
             attachment,
         }
     }
@@ -101,8 +108,13 @@ impl<S: AsyncRead + Unpin, T: Unpin> AsyncRead for Guarded<S, T> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
+        let (before, burst_bytes) = (buffer.filled().len(), std::mem::take(&mut self.burst_bytes));
+        if BURST_BYTES_MAX <= burst_bytes {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         ready!(self.stream(context)?.poll_read(context, buffer))?;
+        self.burst_bytes = burst_bytes + buffer.filled().len() - before;
         if let Some(counts) = &self.counts {
             counts.0.received.fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
         }

@@ -81,6 +81,15 @@ pub(crate) trait Methods: Send + Sync + 'static {
     /// Serves a call with one request. An unknown `method` must fail with [`unknown_method`].
     fn call(&self, method: &str, request: Bytes) -> impl Future<Output = Result<Responses, Status>> + Send;
 
+    /// As [`call`](Self::call), for a service whose responses may have extensions.
+    fn respond(
+        &self,
+        method: &str,
+        request: Bytes,
+    ) -> impl Future<Output = Result<Response<Responses>, Status>> + Send {
+        self.call(method, request).map(|responses| responses.map(Response::new))
+    }
+
     /// The handler of `method`, if that takes a stream of requests.
     fn stream_handler(self: &Arc<Self>, method: &str) -> Option<StreamHandler> {
         let _ = method;
@@ -131,7 +140,7 @@ impl<M: Methods> Service<http::Request<Body>> for RawServer<M> {
         let methods = self.methods.clone();
         let handler = Handler(Box::new(move |message| {
             let (methods, method) = (methods.clone(), method.clone());
-            async move { methods.call(&method, message).await }.boxed()
+            async move { methods.respond(&method, message).await }.boxed()
         }));
         serve(handler, request, self.request_bytes_max)
     }
@@ -169,7 +178,7 @@ impl StreamingService<Bytes> for StreamHandler {
     }
 }
 
-type Call = BoxFuture<'static, Result<Responses, Status>>;
+type Call = BoxFuture<'static, Result<Response<Responses>, Status>>;
 
 struct Handler(Box<dyn Fn(Bytes) -> Call + Send>);
 
@@ -184,7 +193,7 @@ impl ServerStreamingService<Bytes> for Handler {
         async move {
             // They hold the request's share of the node's byte budget until it is served.
             let _extensions = extensions;
-            call.await.map(Response::new)
+            call.await
         }
         .boxed()
     }

@@ -1,5 +1,7 @@
 //! `History`: what a node has applied recently, and the streams that send it to subscribers.
 
+mod budget;
+mod pieces;
 mod waiters;
 
 use std::collections::VecDeque;
@@ -19,12 +21,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 
+use self::budget::Budget;
+use self::pieces::Sender;
 use self::waiters::{KeyRange, Waiters};
 use super::failures::{IntoFailure, not_ready};
-use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX, spawn};
+use super::outgoing::spawn;
 use crate::NodeTypes;
 use crate::proto::Failure;
 use crate::proto::data::Gap;
+
+pub use self::pieces::Pages;
 
 type Batches<B> = Vec<Arc<Stored<B>>>;
 
@@ -55,6 +61,7 @@ pub struct History<B> {
     visit_keys: Option<VisitKeys<B>>,
     /// Shared by the open streams, so that one task watches the node.
     end: Mutex<Option<WeakShared<End>>>,
+    budget: Budget,
 }
 
 struct Retained<B> {
@@ -93,7 +100,7 @@ pub trait Format: Send + Sync + 'static {
     /// What the subscriber gets for one log entry.
     type Entry: Message;
     /// A message of the stream.
-    type Response: Send + 'static;
+    type Response: Message + 'static;
 
     /// The entries of `batch` after the index `after` that the subscriber wants, in order, with their indexes.
     fn entries(&self, batch: &Self::Batch, after: Index) -> impl Iterator<Item = (Index, Self::Entry)>;
@@ -115,7 +122,8 @@ pub trait Format: Send + Sync + 'static {
 }
 
 impl<B> History<B> {
-    /// An empty history that evicts the oldest batches beyond `bytes_max`.
+    /// An empty history that evicts the oldest batches beyond `bytes_max`. The unsent responses of all its streams take up to twice
+    /// that, or twice the default if that is more.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -123,6 +131,7 @@ impl<B> History<B> {
             last: watch::Sender::new(0),
             visit_keys: None,
             end: Mutex::default(),
+            budget: Budget::new(bytes_max.max(HISTORY_BYTES).saturating_mul(2)),
         }
     }
 
@@ -188,21 +197,23 @@ impl<B> History<B> {
         format: &F,
         after: Index,
     ) -> Result<(Vec<F::Entry>, Index), Gap> {
+        let bytes_max = self.budget.page_bytes();
         // Formatting happens outside the lock, which the state machine needs.
-        let (batches, upto) = self.batches(after)?;
+        let (batches, upto) = self.batches(after, bytes_max)?;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (index, entry) in batches.iter().flat_map(|stored| format.entries(&stored.batch, after)) {
             bytes += entry.encoded_len();
-            if PAGE_BYTES < bytes && !entries.is_empty() {
-                return Ok((entries, index - 1));
+            if bytes_max < bytes {
+                // The page of a large entry does not depend on later ones, so that streams can share it.
+                return Ok(if entries.is_empty() { (vec![entry], index) } else { (entries, index - 1) });
             }
             entries.push(entry);
         }
         Ok((entries, upto))
     }
 
-    /// About a page of batches, and the index up to which they are complete.
-    fn batches(&self, after: Index) -> Result<(Batches<B>, Index), Gap> {
+    /// About `bytes_max` of batches, and the index up to which they are complete.
+    fn batches(&self, after: Index, bytes_max: usize) -> Result<(Batches<B>, Index), Gap> {
         let retained = self.lock();
         if after < retained.after {
             return Err(Gap { after, oldest: retained.after, last: self.last() });
@@ -210,7 +221,7 @@ impl<B> History<B> {
         let first = retained.batches.partition_point(|stored| stored.last <= after);
         let (mut batches, mut bytes, mut upto) = (Vec::new(), 0, after);
         for stored in retained.batches.range(first..) {
-            if PAGE_BYTES <= bytes {
+            if bytes_max <= bytes {
                 return Ok((batches, upto));
             }
             (bytes, upto) = (bytes + stored.bytes, stored.last);
@@ -248,29 +259,36 @@ impl<B> History<B> {
         raft: Raft<C>,
         format: F,
         after: Index,
-    ) -> ResponseStream<F::Response>
+    ) -> Pages
     where
         B: Send + Sync + 'static,
     {
-        let (outgoing, responses) = Outgoing::new(1);
+        let (frames, pages) = Pages::new();
         let (history, ended) = (self.clone(), self.end(raft));
         spawn(Box::pin(async move {
-            let mut sent = after;
-            let end = tokio::select! {
-                // The first response precedes any end of the stream.
-                biased;
-                end = history.send_all(&format, &mut sent, &outgoing) => end,
-                failure = ended => match failure {
-                    Some(failure) => Some(Ok(F::failure(failure))),
-                    // After a restart, the history begins with the last applied entry. The client must not resume before that.
-                    None => history.page(&format, sent).ok().map(|(entries, upto)| Ok(F::page(entries, upto))),
-                },
+            let (mut sender, mut sent) = (Sender::new(&history.budget, frames), after);
+            let result = async {
+                let failure = tokio::select! {
+                    // The first response precedes any end of the stream.
+                    biased;
+                    result = history.send_all(&format, &mut sent, &mut sender) => return result,
+                    failure = ended => failure,
+                };
+                sender.flush().await?;
+                match failure {
+                    Some(failure) => sender.queue(&F::failure(failure)),
+                    // After a restart, the history may begin with the last applied entry. The client must not resume before that.
+                    None => {
+                        let Ok((entries, upto)) = history.page(&format, sent) else { return Ok(()) };
+                        sender.queue(&F::page(entries, upto));
+                    }
+                }
+                sender.flush().await
             };
-            if let Some(last) = end {
-                outgoing.end_with(last);
-            }
+            let result = result.await;
+            sender.end(result);
         }));
-        responses
+        pages
     }
 
     fn end<C: NodeTypes>(self: &Arc<Self>, raft: Raft<C>) -> Shared<End>
@@ -294,13 +312,13 @@ impl<B> History<B> {
         end
     }
 
-    /// Returns the last response, unless the client has left. `sent` is the index up to which the queued responses are complete.
+    /// Returns after a gap, or if the client does not read. `sent` is the index up to which the queued responses are complete.
     async fn send_all<F: Format<Batch = B>>(
         &self,
         format: &F,
         sent: &mut Index,
-        outgoing: &Outgoing<F::Response>,
-    ) -> Option<Result<F::Response, Status>> {
+        sender: &mut Sender<'_>,
+    ) -> Result<(), Status> {
         let (mut last, mut after) = (self.last.subscribe(), *sent);
         let range = self.visit_keys.and(format.key_range()).map(KeyRange::new);
         // When the next response is due, even without entries.
@@ -309,7 +327,10 @@ impl<B> History<B> {
             let entries;
             (entries, after) = match self.page(format, after) {
                 Ok(page) => page,
-                Err(gap) => return Some(Ok(F::gap(gap))),
+                Err(gap) => {
+                    sender.queue(&F::gap(gap));
+                    return sender.flush().await;
+                }
             };
             if entries.is_empty() && Instant::now() < due {
                 match &range {
@@ -318,17 +339,10 @@ impl<B> History<B> {
                 }
                 continue;
             }
-            match outgoing.send(Ok(F::page(entries, after))).await {
-                Ok(()) => (*sent, due) = (after, Instant::now() + PROGRESS_INTERVAL),
-                Err(Stopped::Gone) => return None,
-                Err(Stopped::Unread) => {
-                    let text = format!(
-                        "no change was read for {} s: read the stream continuously",
-                        UNREAD_MAX.as_secs()
-                    );
-                    return Some(Err(Status::aborted(text)));
-                }
-            }
+            sender.queue(&F::page(entries, after));
+            *sent = after;
+            sender.flush().await?;
+            due = Instant::now() + PROGRESS_INTERVAL;
         }
     }
 

@@ -3,13 +3,16 @@
 //! A request acquires its share of the budget before its body is read, and holds it until it is served. While the
 //! budget is exhausted, the node reads neither that request nor the later ones of its stream.
 
+mod read_ahead;
+
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::TryFutureExt;
+use futures::future::{BoxFuture, MapOk};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
@@ -18,22 +21,31 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::{Extensions, Status};
 
+use self::read_ahead::{CHUNK_BYTES, ReadAhead, SMALL_FRAME_BYTES};
+use super::history::Pages;
+
 /// A partly received request fails after stalling for this long, so that its share of the budget is released.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Requests up to this size never wait for larger ones: an eighth of the budget is reserved for them.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
+/// After so many small frames, a call is a stream that must be [read ahead](ReadAhead). Unary calls are spared that task.
+const SMALL_FRAMES_MAX: usize = 2;
+
 /// The byte budget for pending requests. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Intake {
     small: Arc<Semaphore>,
     large: Arc<Semaphore>,
+    /// In chunks.
+    read_ahead: Arc<Semaphore>,
     request_bytes_max: usize,
 }
 
 impl Intake {
-    /// A budget of `bytes_max`, for requests of up to `request_bytes_max` each.
+    /// A budget of `bytes_max`, for requests of up to `request_bytes_max` each. Small requests that are pipelined behind them may
+    /// take a quarter as much again.
     pub fn new(bytes_max: usize, request_bytes_max: usize) -> Self {
         let small = (bytes_max / 8).max(SMALL_BYTES_MAX);
         // The largest request must fit, and a semaphore has at most `MAX_PERMITS`.
@@ -41,6 +53,7 @@ impl Intake {
         Self {
             small: Arc::new(Semaphore::new(small)),
             large: Arc::new(Semaphore::new(large)),
+            read_ahead: Arc::new(Semaphore::new(bytes_max / 4 / CHUNK_BYTES)),
             request_bytes_max,
         }
     }
@@ -99,20 +112,23 @@ impl<S: NamedService> NamedService for Guarded<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for Guarded<S> {
+impl<S: Service<http::Request<Body>, Response = http::Response<Body>>> Service<http::Request<Body>>
+    for Guarded<S>
+{
     type Response = S::Response;
     type Error = S::Error;
-    type Future = S::Future;
+    type Future = MapOk<S::Future, fn(S::Response) -> S::Response>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.service.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: http::Request<Body>) -> S::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let permits = Arc::<RequestPermits>::default();
         request.extensions_mut().insert(permits.clone());
         let intake = self.intake.clone();
-        self.service.call(request.map(|body| Body::new(LimitedBody::new(body, intake, permits))))
+        let request = request.map(|body| Body::new(LimitedBody::new(body, intake, permits)));
+        self.service.call(request).map_ok(Pages::unpack)
     }
 }
 
@@ -122,6 +138,7 @@ struct LimitedBody {
     intake: Intake,
     permits: Arc<RequestPermits>,
     framing: Framing,
+    small_frames: usize,
     /// A received frame, which waits for the budget of the messages that start in it.
     waiting: Option<(Frame<Bytes>, BoxFuture<'static, OwnedSemaphorePermit>)>,
     /// The part of a frame that follows the end of a message.
@@ -137,6 +154,7 @@ impl LimitedBody {
             intake,
             permits,
             framing: Framing::default(),
+            small_frames: 0,
             waiting: None,
             rest: None,
             stall_timer: None,
@@ -149,6 +167,13 @@ impl LimitedBody {
             return Poll::Ready(Some(Ok(Frame::data(rest))));
         }
         Pin::new(&mut self.body).poll_frame(context).map_ok(|mut frame| {
+            if frame.data_ref().is_some_and(|data| (1..SMALL_FRAME_BYTES).contains(&data.len())) {
+                self.small_frames = self.small_frames.saturating_add(1);
+                if self.small_frames == SMALL_FRAMES_MAX {
+                    let body = std::mem::take(&mut self.body);
+                    self.body = Body::new(ReadAhead::new(body, self.intake.read_ahead.clone()));
+                }
+            }
             if let Some(data) = frame.data_mut()
                 && (1..data.len()).contains(&self.framing.remaining)
             {

@@ -4,10 +4,11 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use openconsensus::{Freshness, Index, LeaderHint, Raft, WriteError};
 use openconsensus_store_state::StoredConfig;
 use prost::Message;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::prelude::after_prelude;
 use super::recorded::AppliedBatch;
@@ -111,7 +112,7 @@ impl<A: Application> DataService<A> {
         run_blocking(&self.queries, evaluate).await
     }
 
-    async fn subscribe(&self, request: SubscribeRequest) -> Responses {
+    async fn subscribe(&self, request: SubscribeRequest) -> Response<Responses> {
         let (raft, history) = (self.node.raft(), &self.node.reader().history);
         let start = async { Ok((encoding(request.encoding)?, history.start(raft, request.after).await?)) };
         let start: Result<_, Failure> = start.await;
@@ -122,10 +123,11 @@ impl<A: Application> DataService<A> {
         self.node.admin().outcomes().count("subscribe", &DoneResponse { failure });
         match start {
             Ok((encoding, Ok(after))) => {
-                streaming(history.stream(raft.clone(), AppliedFormat(encoding, PhantomData), after))
+                let pages = history.stream(raft.clone(), AppliedFormat::new(encoding), after);
+                pages.into_response().map(StreamExt::boxed)
             }
-            Ok((_, Err(gap))) => unary(&AppliedFormat::<TypesOf<A>>::gap(gap)),
-            Err(failure) => unary(&AppliedFormat::<TypesOf<A>>::failure(failure)),
+            Ok((_, Err(gap))) => Response::new(unary(&AppliedFormat::<TypesOf<A>>::gap(gap))),
+            Err(failure) => Response::new(unary(&AppliedFormat::<TypesOf<A>>::failure(failure))),
         }
     }
 }
@@ -143,9 +145,15 @@ impl<A: Application> Methods for DataService<A> {
                 outcomes.count("query", &response);
                 unary(&response)
             }
-            "Subscribe" => self.subscribe(decode(request)?).await,
             _ => return Err(unknown_method(method)),
         })
+    }
+
+    async fn respond(&self, method: &str, request: Bytes) -> Result<Response<Responses>, Status> {
+        match method {
+            "Subscribe" => Ok(self.subscribe(decode(request)?).await),
+            _ => self.call(method, request).await.map(Response::new),
+        }
     }
 
     fn stream_handler(self: &Arc<Self>, method: &str) -> Option<StreamHandler> {
@@ -228,7 +236,13 @@ async fn run_blocking<T: Send + 'static>(
     task.await.map_err(not_ready)?
 }
 
-struct AppliedFormat<C>(Encoding, PhantomData<C>);
+pub(super) struct AppliedFormat<C>(Encoding, PhantomData<C>);
+
+impl<C> AppliedFormat<C> {
+    pub(super) fn new(encoding: Encoding) -> Self {
+        Self(encoding, PhantomData)
+    }
+}
 
 impl<C: StoredConfig> Format for AppliedFormat<C> {
     type Batch = AppliedBatch<C>;
@@ -236,10 +250,10 @@ impl<C: StoredConfig> Format for AppliedFormat<C> {
     type Response = SubscribeResponse;
 
     fn entries(&self, batch: &AppliedBatch<C>, after: Index) -> impl Iterator<Item = (Index, Applied)> {
-        batch.after(after).map(|(stamp, command, response)| {
+        batch.after(after).map(|(index, time, command, response)| {
             let applied = Applied {
-                index: stamp.log_id.index,
-                timestamp_ms: stamp.time.as_millis(),
+                index,
+                timestamp_ms: time.as_millis(),
                 command: Some(Payload::of(command, self.0)),
                 response: Some(Payload::of(response, self.0)),
             };

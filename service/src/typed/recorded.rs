@@ -1,15 +1,18 @@
 //! `Recorded`: wraps the store of an application, and records applied commands for subscriptions.
 
+use std::io;
 use std::ops::Deref;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use openconsensus::{
-    ApplyBatch, Entries, Index, MessagePackOptions, Observed, Stamp, StateChange, TypeConfig,
+    ApplyBatch, ClusterId, Entries, Index, LogId, LogTime, MessagePackOptions, Observed, StateChange,
+    TypeConfig,
 };
 use openconsensus_store_state::StoredConfig;
 
+use super::saved;
 use crate::server::history::{HISTORY_BYTES, History};
 use crate::store::{Identity, Inspection, OpenError, Opened, Store, StoreOptions};
 use crate::{Application, Error, NodeBuilder};
@@ -17,7 +20,7 @@ use crate::{Application, Error, NodeBuilder};
 /// The memory that a batch takes besides its entries and responses, roughly.
 const BATCH_OVERHEAD_BYTES: u64 = 256;
 
-/// The store `S`, with a history of the latest applied commands in memory. The node of every
+/// The store `S`, with a history of the latest applied commands in memory, which a graceful stop saves. The node of every
 /// [`Application`] has one. It dereferences to `S`.
 #[derive(Debug)]
 pub struct Recorded<S> {
@@ -67,7 +70,7 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
     type Types = S::Types;
     type Codec = S::Codec;
     type Log = S::Log;
-    type StateMachine = RecordedMachine<S::Types, S::StateMachine>;
+    type StateMachine = Observed<S::StateMachine, OnChange<S::Types>>;
     type Reader = RecordedReader<S::Types, S::Reader>;
 
     const FILES: Option<&'static [&'static str]> = S::FILES;
@@ -77,7 +80,7 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
     }
 
     fn open(&self, dir: &Path, identity: &Identity, options: &StoreOptions) -> Result<Opened<Self>, Error> {
-        self.store.open(dir, identity, options).map(|opened| self.wrap(opened))
+        self.store.open(dir, identity, options).map(|opened| self.wrap(dir, opened))
     }
 
     fn verify_log(&self, dir: &Path) -> Result<Identity, OpenError> {
@@ -90,7 +93,7 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
         identity: &Identity,
         options: &StoreOptions,
     ) -> Result<Opened<Self>, OpenError> {
-        self.store.open_without_log(dir, identity, options).map(|opened| self.wrap(opened))
+        self.store.open_without_log(dir, identity, options).map(|opened| self.wrap(dir, opened))
     }
 
     fn inspect(&self, dir: &Path) -> Result<Option<Inspection<Self::Types>>, Error> {
@@ -100,18 +103,37 @@ impl<S: Store<Types: StoredConfig>> Store for Recorded<S> {
     fn explain(&self, dir: &Path, error: &OpenError) -> String {
         self.store.explain(dir, error)
     }
+
+    fn save_history(&self, dir: &Path, reader: &Self::Reader, cluster: ClusterId) -> io::Result<()> {
+        let last = *reader.last_applied.lock().unwrap_or_else(PoisonError::into_inner);
+        saved::save(dir, &reader.history, cluster, last)
+    }
 }
 
 impl<S: Store<Types: StoredConfig>> Recorded<S> {
-    fn wrap(&self, (log, machine, reader): Opened<S>) -> Opened<Self> {
+    fn wrap(&self, dir: &Path, (log, machine, reader): Opened<S>) -> Opened<Self> {
         let history = Arc::new(History::new(self.history_bytes_max.load(Ordering::Relaxed)));
-        let reader = RecordedReader { reader, history: history.clone() };
-        let on_change = move |change: StateChange<'_, S::Types>| match change {
-            StateChange::Applied { batch, responses, .. } => record(&history, batch, responses),
-            StateChange::Replaced { applied, .. } => history.reset(applied.last_applied.index),
-            _ => {}
+        let (loaded, last_applied) = (saved::load(dir, &history), Arc::<Mutex<LogId>>::default());
+        let reader = RecordedReader { reader, history: history.clone(), last_applied: last_applied.clone() };
+        let on_change = move |change: StateChange<'_, S::Types>| {
+            let mut last = last_applied.lock().unwrap_or_else(PoisonError::into_inner);
+            match change {
+                StateChange::Applied { batch, responses, .. } => {
+                    record(&history, batch, responses);
+                    *last = batch.entries().at(history.last()).map_or(*last, |entry| entry.stamp().log_id);
+                }
+                StateChange::Replaced { applied, .. } => {
+                    *last = applied.last_applied;
+                    if loaded != Some((applied.membership.membership.cluster(), *last))
+                        || history.last() != last.index
+                    {
+                        history.reset(last.index);
+                    }
+                }
+                _ => {}
+            }
         };
-        (log, RecordedMachine::<S::Types, _>::new(machine, Box::new(on_change)), reader)
+        (log, Observed::<_, OnChange<S::Types>>::new(machine, Box::new(on_change)), reader)
     }
 }
 
@@ -120,6 +142,7 @@ impl<S: Store<Types: StoredConfig>> Recorded<S> {
 pub struct RecordedReader<C: TypeConfig, R> {
     reader: R,
     pub(super) history: Arc<History<AppliedBatch<C>>>,
+    last_applied: Arc<Mutex<LogId>>,
 }
 
 impl<C: TypeConfig, R> Deref for RecordedReader<C, R> {
@@ -130,25 +153,49 @@ impl<C: TypeConfig, R> Deref for RecordedReader<C, R> {
     }
 }
 
-/// The applied commands of one batch. It shares the entries with the log's cache, so recording copies no command.
-pub(super) struct AppliedBatch<C: TypeConfig> {
-    entries: Entries<C>,
-    responses: Vec<(Index, C::Response)>,
+/// The applied commands of one batch.
+pub(super) enum AppliedBatch<C: TypeConfig> {
+    /// It shares the entries with the log's cache, so recording copies no command.
+    Recorded { entries: Entries<C>, responses: Vec<(Index, C::Response)> },
+    /// From before the node's last stop.
+    Loaded(Vec<Decoded<C>>),
 }
+
+/// An applied command, with its index, time and response.
+pub(super) type Decoded<C> = (Index, LogTime, <C as TypeConfig>::Command, <C as TypeConfig>::Response);
 
 impl<C: TypeConfig> AppliedBatch<C> {
     /// The commands after the index `after`.
-    pub(super) fn after(&self, after: Index) -> impl Iterator<Item = (Stamp, &C::Command, &C::Response)> {
-        let first = self.responses.partition_point(|(index, _)| *index <= after);
-        self.responses[first..].iter().map(|(index, response)| {
-            let entry = self.entries.at(*index).expect("a response belongs to an entry of its batch");
-            (entry.stamp(), entry.payload.command().expect("only a command has a response"), response)
+    pub(super) fn after(
+        &self,
+        after: Index,
+    ) -> impl Iterator<Item = (Index, LogTime, &C::Command, &C::Response)> {
+        let positions = match self {
+            Self::Recorded { responses, .. } => {
+                responses.partition_point(|(index, _)| *index <= after)..responses.len()
+            }
+            Self::Loaded(commands) => commands.partition_point(|(index, ..)| *index <= after)..commands.len(),
+        };
+        positions.map(move |position| match self {
+            Self::Recorded { entries, responses } => {
+                let (index, response) = &responses[position];
+                let entry = entries.at(*index).expect("a response belongs to an entry of its batch");
+                (
+                    *index,
+                    entry.stamp().time,
+                    entry.payload.command().expect("only a command has a response"),
+                    response,
+                )
+            }
+            Self::Loaded(commands) => {
+                let (index, time, command, response) = &commands[position];
+                (*index, *time, command, response)
+            }
         })
     }
 }
 
-/// The state machine of a [`Recorded`] store.
-pub type RecordedMachine<C, M> = Observed<M, Box<dyn FnMut(StateChange<'_, C>) + Send + Sync>>;
+type OnChange<C> = Box<dyn FnMut(StateChange<'_, C>) + Send + Sync>;
 
 fn record<C: StoredConfig>(
     history: &History<AppliedBatch<C>>,
@@ -166,6 +213,6 @@ fn record<C: StoredConfig>(
     let indexes = batch.commands().map(|(stamp, _)| stamp.log_id.index);
     let responses: Vec<_> = indexes.zip(responses.iter().cloned()).collect();
     let last = responses.last().map(|(index, _)| *index);
-    let applied = AppliedBatch { entries: batch.entries().clone(), responses };
+    let applied = AppliedBatch::Recorded { entries: batch.entries().clone(), responses };
     history.add(&batch.entries().range(), applied, last, usize::try_from(bytes).unwrap_or(usize::MAX));
 }

@@ -8,9 +8,8 @@ use openconsensus::{Index, Raft};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KeyChanges;
 use openconsensus_service::proto::data::Gap;
-use openconsensus_service::server::failures::{not_ready, refused};
-use openconsensus_service::server::history::{Format, History};
-use openconsensus_service::server::outgoing::ResponseStream;
+use openconsensus_service::unstable::failures::{not_ready, refused};
+use openconsensus_service::unstable::history::{Format, History, Pages};
 
 use crate::proto::{ChangedEntry, ChangedKey, Failure, WatchAnswer, WatchRequest};
 
@@ -53,12 +52,7 @@ impl Changes {
     }
 
     /// Streams the changes after `after` to the keys in `request`.
-    pub(super) fn watch(
-        &self,
-        request: WatchRequest,
-        after: Index,
-        raft: Raft<Kv>,
-    ) -> ResponseStream<WatchAnswer> {
+    pub(super) fn watch(&self, request: WatchRequest, after: Index, raft: Raft<Kv>) -> Pages {
         self.0.stream(raft, Watched(request), after)
     }
 }
@@ -117,7 +111,7 @@ fn explain(Gap { after, oldest, last }: Gap) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use openconsensus_service::server::history::HISTORY_BYTES;
+    use openconsensus_service::unstable::history::HISTORY_BYTES;
 
     use super::*;
 

@@ -14,7 +14,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use kv::client::{Client, ClientOptions, Command, Response};
 use kv::proto::kv_client::KvClient;
-use kv::proto::{ApplyRequest, ApplyResponse, CommandResponse, ScanRequest};
+use kv::proto::{ApplyRequest, ApplyResponse, CommandResponse, ScanRequest, WatchRequest};
 use openconsensus_memstore::kv::TOLD_BYTES_MAX;
 use prost::Message as _;
 use tonic::Status;
@@ -387,4 +387,26 @@ async fn incomplete_requests_stay_within_memory_budget() {
     let (status, _, _others) = first.expect("an incomplete request times out");
     let status = status.unwrap();
     assert!(status.message().contains("nothing of the request came for 10 s"), "{status}");
+}
+
+/// With pages of their own, the paused watches would take more than a gigabyte.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a long run"]
+async fn paused_watches_share_one_budget_and_others_are_served() {
+    let cluster = Cluster::start(3, &serve_args(&[]));
+    let leader = Leader::of(&cluster);
+    let watch =
+        async |channel| KvClient::new(channel).watch(WatchRequest::default()).await.unwrap().into_inner();
+    let shared = leader.channel().await;
+    let _paused = join_all((0..1000).map(|_| watch(shared.clone()))).await;
+    let mut reader = watch(leader.channel().await).await;
+    let read = async {
+        let mut changes = 0;
+        while changes < LARGE_COUNT {
+            let page = reader.message().await.unwrap().unwrap();
+            changes += page.entries.iter().map(|entry| entry.keys.len()).sum::<usize>();
+        }
+    };
+    tokio::time::timeout(TIMEOUT, async { tokio::join!(leader.put_large_values(), read) }).await.unwrap();
+    leader.assert_unaffected(MEMORY_MAX);
 }

@@ -12,6 +12,7 @@ use crate::node::{fencing, id_file, plan, witness};
 use crate::process::new_directory::LOST_AND_FOUND;
 use crate::process::{atomic_file, lease_promise};
 use crate::store::SUPPLIED_FILES;
+use crate::typed::saved;
 
 /// What belongs to the directory rather than to the member.
 const KEPT: &[&str] = &[
@@ -27,8 +28,14 @@ const KEPT: &[&str] = &[
     LOST_AND_FOUND,
 ];
 /// What the node itself writes for a member.
-const NODE_FILES: &[&str] =
-    &[id_file::FILE, id_file::TEMPORARY, fencing::MARKER, lease_promise::FILE, lease_promise::TEMPORARY];
+const NODE_FILES: &[&str] = &[
+    id_file::FILE,
+    id_file::TEMPORARY,
+    fencing::MARKER,
+    lease_promise::FILE,
+    lease_promise::TEMPORARY,
+    saved::FILE,
+];
 /// What conversions and migrations of the supplied stores leave.
 const FORMER_STORES: &[&str] =
     &["outgrown", "store-conversion", "format-1", "migration.new", "migration.undone"];

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openconsensus::MembershipChange;
 use openconsensus_harness::poll;
-use openconsensus_service::{Freshness, Gap, SubscribeError, Subscription};
+use openconsensus_service::{Freshness, Gap, NodeBuilder, SubscribeError, Subscription};
 use tokio::time::timeout;
 
 use super::{Store, builders, client, single};
@@ -176,6 +176,54 @@ async fn subscriber_that_has_missed_no_command_resumes_after_a_graceful_restart(
     client.write(&add("a", 1)).await.unwrap();
     assert_eq!(next_response(&mut subscription).await, 2);
     node.shutdown().await;
+}
+
+/// Starts the node, writes, and stops it gracefully. Returns the responses that a subscriber gets from the beginning.
+async fn write_and_read_history(
+    builder: &NodeBuilder<Counters>,
+    amount: i64,
+) -> Result<Vec<i64>, SubscribeError> {
+    let node = builder.start().await.unwrap();
+    node.raft().skip_start_wait();
+    let client = client::<Counters>([node.address()]);
+    let sum = client.write(&add("a", amount)).await.unwrap();
+    let history = async {
+        let (mut subscription, mut responses) = (client.subscribe(0).await?, Vec::new());
+        while responses.last() != Some(&sum) {
+            responses.push(next_response(&mut subscription).await);
+        }
+        Ok(responses)
+    };
+    let history = history.await;
+    node.shutdown().await;
+    history
+}
+
+#[tokio::test]
+async fn lagging_subscriber_resumes_after_graceful_restarts() {
+    let (_dir, builders) = builders::<Counters>(Store::default, &addresses(1));
+    for expected in [&[1][..], &[1, 2], &[1, 2, 3]] {
+        assert_eq!(write_and_read_history(&builders[0], 1).await.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
+async fn saved_history_that_is_damaged_or_of_another_state_is_a_gap() {
+    let [(own_dir, own), (other_dir, other)] =
+        [(); 2].map(|()| builders::<Counters>(Store::default, &addresses(1)));
+    let [own_file, other_file] = [&own_dir, &other_dir].map(|dir| dir.path().join("1/subscription-history"));
+    write_and_read_history(&own[0], 1).await.unwrap();
+    write_and_read_history(&other[0], 5).await.unwrap();
+    let (earlier, mut damaged) = (std::fs::read(&own_file).unwrap(), std::fs::read(&other_file).unwrap());
+
+    // Both logs end with the same term and index.
+    std::fs::write(&own_file, &damaged).unwrap();
+    gap(write_and_read_history(&own[0], 1).await);
+    std::fs::write(&own_file, earlier).unwrap();
+    gap(write_and_read_history(&own[0], 1).await);
+    *damaged.iter_mut().rev().skip(4).find(|byte| **byte == 5).unwrap() = 6;
+    std::fs::write(&other_file, damaged).unwrap();
+    gap(write_and_read_history(&other[0], 1).await);
 }
 
 #[tokio::test]
