@@ -2,11 +2,11 @@
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use openconsensus::Freshness;
+use openconsensus::{Freshness, Standing};
 
 use super::AnyRaft;
 use super::ConcurrencyLimit;
-use super::failures::{IntoFailure, failed};
+use super::failures::{IntoFailure, failed, not_ready};
 use super::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
 use crate::Profile;
 use crate::proto::{BackupPart, Failure};
@@ -21,6 +21,12 @@ pub(super) fn send<'a>(
     freshness: Freshness,
 ) -> BoxFuture<'a, Result<ResponseStream<BackupPart>, Failure>> {
     Box::pin(async move {
+        // Its state is frozen, so each further backup would replace a file with older data than it seems to have.
+        if raft.latest_metrics().standing == Standing::Removed {
+            return Err(not_ready(
+                "this node was removed from the cluster, and gets no more writes: back up a member",
+            ));
+        }
         let upto = raft.read_with(freshness).await?;
         let permit = limit.acquire().await?;
         let snapshot = raft.open_snapshot(upto).await.map_err(IntoFailure::into_failure)?;

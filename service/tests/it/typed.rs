@@ -4,6 +4,7 @@ mod crowds;
 mod failover;
 mod merging;
 mod payloads;
+mod pipelining;
 mod shedding;
 mod status;
 mod subscriptions;
@@ -16,7 +17,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Ready, join_all, ready};
 use openconsensus_harness::{Proxy, ProxyState, poll};
-use openconsensus_service::metrics::Scrape;
+use openconsensus_service::unstable::NodeHandleExt as _;
+use openconsensus_service::unstable::metrics::Scrape;
 use openconsensus_service::{
     Application, BoxError, Client, ClientError, ClientOptions, Freshness, InMemory, Node, NodeBuilder,
     NodeHandle, Recorded, Service, Services, Stamp, State,
@@ -162,8 +164,6 @@ async fn first_of_several() -> (TempDir, Node<Counters>) {
     let first: NodeBuilder<Counters> = builders.remove(0);
     let node = first.start().await.unwrap();
     poll(TIMEOUT, INTERVAL, async || node.raft().read().await).await.unwrap();
-    // A graceful stop would build a snapshot, with which the history of subscriptions would then begin.
-    node.raft().shutdown().await;
     node.shutdown().await;
     let node = first.wait_to_be_added().start().await.unwrap();
     poll(TIMEOUT, INTERVAL, async || node.raft().read().await).await.unwrap();
@@ -255,6 +255,29 @@ async fn each_read_mode_asks_for_no_more_than_it_needs() {
     for result in join_all(modes.map(|mode| brief.query_with(&name, mode))).await {
         assert!(matches!(result, Err(ClientError::Unavailable { .. })), "{result:?}");
     }
+}
+
+#[tokio::test]
+async fn removed_node_serves_no_backup_of_its_frozen_state() {
+    let cluster = Cluster::start(2, |builder| builder).await;
+    let admin = client::<Counters>(&cluster.addresses);
+    admin.write(&add("a", 1)).await.unwrap();
+    let (leader, removed) = match cluster.nodes[0].raft().metrics().latest().leader {
+        Some(1) => (&cluster.nodes[0], &cluster.nodes[1]),
+        _ => (&cluster.nodes[1], &cluster.nodes[0]),
+    };
+    admin.member_remove(&[removed.id()]).await.unwrap();
+    let is_removed =
+        async || removed.raft().metrics().latest().is_removed(removed.id()).then_some(()).ok_or("a member");
+    poll(TIMEOUT, INTERVAL, is_removed).await.unwrap();
+    let brief = admin.with_timeout(Duration::from_millis(300));
+    let error = async || match brief.backup_local(removed.address()).await {
+        Err(error) if error.to_string().contains("was removed") => Ok(()),
+        other => Err(format!("{:?}", other.map(drop))),
+    };
+    poll(TIMEOUT, INTERVAL, error).await.unwrap();
+    admin.backup_local(leader.address()).await.unwrap();
+    cluster.shutdown().await;
 }
 
 #[tokio::test]
