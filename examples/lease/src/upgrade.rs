@@ -2,31 +2,59 @@
 //!
 //! In those releases, only `Expire` frees an expired lease: until then, `apply` denies it to another holder. A log with such a denial
 //! must not replay as a grant. So `Compatible` keeps that rule, and the leader writes `Expire` ahead of each request that writes.
-//! `Expire` scans all leases, so a write costs more as their number grows.
+//! An index by expiry keeps that cheap, also when a restart replays the log.
 //!
 //! A copy of the example has no such logs. Delete this file there, and make `Service` in `main.rs` an alias of `Leases`.
+
+use std::collections::BTreeSet;
 
 use openconsensus_service::{Application, BoxError, InMemory, LogTime, Stamp, State};
 
 use crate::{Command, Lease, Leases};
 
 /// Has the snapshots and digests of `Leases`.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Compatible(Leases);
+#[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
+#[serde(from = "Leases")]
+pub(crate) struct Compatible {
+    leases: Leases,
+    /// The expiry and name of each lease. It is not stored.
+    by_expiry: BTreeSet<(u64, String)>,
+}
+
+impl From<Leases> for Compatible {
+    fn from(leases: Leases) -> Self {
+        let by_expiry = leases.0.iter().map(|(name, lease)| (lease.expires_ms, name.clone())).collect();
+        Self { leases, by_expiry }
+    }
+}
+
+impl serde::Serialize for Compatible {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.leases.serialize(serializer)
+    }
+}
 
 impl State for Compatible {
     type Command = Command;
     type Response = Option<Lease>;
 
     fn apply(&mut self, command: &Command, stamp: Stamp) -> Option<Lease> {
-        let Self(leases) = self;
-        if let Command::Acquire { name, holder, .. } | Command::Release { name, holder } = command
-            && let Some(lease) = leases.0.get(name).filter(|lease| lease.holder != *holder)
-        {
-            return Some(lease.clone());
+        let Self { leases, by_expiry } = self;
+        let (Command::Acquire { name, holder, .. } | Command::Release { name, holder }) = command else {
+            while by_expiry.first().is_some_and(|(expires_ms, _)| *expires_ms <= stamp.time.as_millis()) {
+                leases.0.remove(&by_expiry.pop_first()?.1);
+            }
+            return None;
+        };
+        if let Some(lease) = leases.0.get(name) {
+            if lease.holder != *holder {
+                return Some(lease.clone());
+            }
+            by_expiry.remove(&(lease.expires_ms, name.clone()));
         }
-        leases.apply(command, stamp)
+        let lease = leases.apply(command, stamp)?;
+        by_expiry.insert((lease.expires_ms, name.clone()));
+        Some(lease)
     }
 }
 
@@ -37,11 +65,11 @@ impl Application for Compatible {
     type Query = String;
     type Output = Option<Lease>;
 
-    fn query(Self(leases): &Self, name: String) -> Result<Option<Lease>, BoxError> {
+    fn query(Self { leases, .. }: &Self, name: String) -> Result<Option<Lease>, BoxError> {
         Leases::query(leases, name)
     }
 
-    fn query_at(Self(leases): &Self, name: String, now: LogTime) -> Result<Option<Lease>, BoxError> {
+    fn query_at(Self { leases, .. }: &Self, name: String, now: LogTime) -> Result<Option<Lease>, BoxError> {
         Leases::query_at(leases, name, now)
     }
 }
@@ -66,6 +94,37 @@ mod tests {
     #[test]
     fn an_expired_lease_is_free_without_expire() {
         assert_eq!([999, 1000].map(holder_after::<Leases>), ["a", "b"]);
+    }
+
+    #[test]
+    fn expire_removes_what_a_scan_would() {
+        let mut state = Compatible::default();
+        for index in 1..2000_u64 {
+            let (name, holder) = (format!("n{}", index % 7), format!("h{}", index % 5 / 3));
+            let command = match index % 11 {
+                0 | 5 => Command::Expire,
+                3 => Command::Release { name, holder },
+                _ => Command::Acquire { name, holder, seconds: index % 4 },
+            };
+            let stamp = Stamp { log_id: LogId::new(1, index), time: LogTime::from_millis(index * 250) };
+            let mut scanned = state.leases.clone();
+            scanned.apply(&Command::Expire, stamp);
+            state.apply(&command, stamp);
+            assert!(!matches!(command, Command::Expire) || state.leases == scanned, "at {index}");
+            assert_eq!(state, state.leases.clone().into(), "a snapshot restores the index");
+        }
+    }
+
+    /// With a scan for each `Expire`, this would take minutes.
+    #[test]
+    fn replay_is_linear_in_the_log() {
+        let (mut state, started) = (Compatible::default(), std::time::Instant::now());
+        for index in 0..50_000 {
+            let stamp = Stamp { log_id: LogId::new(1, index), time: LogTime::from_millis(0) };
+            state.apply(&Command::Expire, stamp);
+            state.apply(&Command::Acquire { name: index.to_string(), holder: "h".into(), seconds: 1 }, stamp);
+            assert!(started.elapsed().as_secs() < 10, "only {index} requests were replayed");
+        }
     }
 
     #[test]
