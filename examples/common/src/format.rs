@@ -68,7 +68,8 @@ impl Format {
         match self {
             Self::Tsv => writeln!(out, "{}\t{}", unambiguous(key), unambiguous(value)),
             Self::Jsonl => {
-                serde_json::to_writer(&mut *out, &JsonLine::of(key, value)).map_err(io::Error::from)?;
+                let mut json = serde_json::Serializer::with_formatter(&mut *out, NoControls);
+                JsonLine::of(key, value).serialize(&mut json).map_err(io::Error::from)?;
                 out.write_all(b"\n")
             }
         }
@@ -166,6 +167,24 @@ impl JsonLine {
             Err(_) => (None, Some(hex(bytes))),
         });
         Self { key, key_hex, value, value_hex }
+    }
+}
+
+/// Also escapes DEL and the C1 controls. JSON allows them in a string, but a terminal may act on them.
+struct NoControls;
+
+impl serde_json::ser::Formatter for NoControls {
+    fn write_string_fragment<W: ?Sized + io::Write>(
+        &mut self,
+        out: &mut W,
+        fragment: &str,
+    ) -> io::Result<()> {
+        let mut start = 0;
+        for (at, control) in fragment.char_indices().filter(|(_, c)| c.is_control()) {
+            write!(out, "{}\\u{:04x}", &fragment[start..at], u32::from(control))?;
+            start = at + control.len_utf8();
+        }
+        out.write_all(&fragment.as_bytes()[start..])
     }
 }
 
@@ -288,11 +307,7 @@ pub fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
 
 /// Two hexadecimal digits for each byte.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(bytes)
 }
 
 /// Undoes [`hex`].
@@ -301,14 +316,14 @@ pub fn hex(bytes: &[u8]) -> String {
 ///
 /// `text` is not hexadecimal.
 pub fn unhex(text: &str) -> Result<Vec<u8>, String> {
-    let digits: Option<Vec<u8>> =
-        text.chars().map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok())).collect();
-    let quoted = || format!("{:?}{}", format!("{text:.40}"), text.chars().nth(40).map_or("", |_| "..."));
-    let digits = digits.ok_or_else(|| format!("{} is not hexadecimal", quoted()))?;
-    if digits.len() % 2 != 0 {
-        return Err(format!("{} has an odd number of hexadecimal digits", quoted()));
-    }
-    Ok(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    hex::decode(text).map_err(|_| {
+        let quoted = format!("{:?}{}", format!("{text:.40}"), text.chars().nth(40).map_or("", |_| "..."));
+        if text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            format!("{quoted} has an odd number of hexadecimal digits")
+        } else {
+            format!("{quoted} is not hexadecimal")
+        }
+    })
 }
 
 #[cfg(test)]
@@ -377,6 +392,21 @@ mod tests {
         for (line, expected) in malformed {
             let error = Format::Jsonl.parse_line(line.as_bytes(), Backslashes::Escape).unwrap_err();
             assert!(error.contains(expected), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn no_format_writes_a_control_character() {
+        let text = "a\u{1b}b\u{7f}c\u{9b}ü";
+        for format in [Format::Tsv, Format::Jsonl] {
+            let mut line = Vec::new();
+            format.write_line(&mut line, text, text.as_bytes()).unwrap();
+            let line = str::from_utf8(line.trim_ascii_end()).unwrap();
+            assert!(!line.contains(|c: char| c.is_control() && c != '\t'), "{line:?}");
+            assert_eq!(
+                format.parse_line(line.as_bytes(), Backslashes::Escape),
+                Ok((text.into(), text.into()))
+            );
         }
     }
 

@@ -133,6 +133,18 @@ fn late_ambiguous_line_of_a_file_or_a_pipe_imports_nothing() {
 }
 
 #[test]
+fn ambiguous_line_beyond_the_inspected_start_of_a_pipe_is_an_error() {
+    for late in [&b"b\t\"quoted\"\n"[..], b"b\tC:\\temp\n", b"b\tone\\ntwo\r\n", b"b\t\xff\n"] {
+        // This is what reads the rest of a pipe.
+        let events = read(b"a\t1\n".chain(late).chain(&b"c\t3\n"[..]), TSV);
+        assert!(
+            matches!(&events[..], [first, error] if first == "a=1" && error.starts_with("malformed 2: ")),
+            "{events:?}"
+        );
+    }
+}
+
+#[test]
 fn endless_pipe_is_inspected_only_at_its_start_and_loses_no_byte() {
     let source = Source::Pipe(Box::new(b"start".chain(io::repeat(b'x'))));
     let (inspected, source) = source.look_ahead(|ahead| io::copy(ahead, &mut io::sink())).unwrap();
