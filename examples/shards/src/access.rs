@@ -36,18 +36,12 @@ fn clients_may_propose(command: &Command) -> bool {
 
 pub(crate) fn clients_may_query(query: &Query) -> bool {
     match query {
-        Query::Hello(None)
-        | Query::Overview
-        | Query::Health
-        | Query::Diagnosis
-        | Query::Incarnation
-        | Query::Confirm(_) => true,
-        Query::Hello(Some(_))
-        | Query::Join(_)
-        | Query::Report(..)
-        | Query::ProcessReport(..)
-        | Query::Heartbeat(..)
-        | Query::Growth => false,
+        Query::Hello(None) | Query::Overview | Query::Diagnosis | Query::Incarnation | Query::Confirm(_) => {
+            true
+        }
+        Query::Hello(Some(_)) | Query::Join(_) | Query::Report(..) | Query::Heartbeat(..) | Query::Growth => {
+            false
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openconsensus::TokioRuntime;
 use openconsensus_network_grpc::Services;
-use openconsensus_service::server::Intake;
+use openconsensus_service::unstable::Intake;
 use tonic::Extensions;
 use tonic::{Request, Response, Status};
 
@@ -39,7 +39,7 @@ struct Api<L>(Server<TokioRuntime, L, Grpc>);
 /// The API, with gRPC reflection and health. A host is `SERVING` while it can read the timestamp oracle.
 pub(crate) fn services<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Services {
     let api = StoreServer::new(Api(server.clone())).max_decoding_message_size(REQUEST_BYTES_MAX);
-    openconsensus_service::grpc::with_health_and_reflection(
+    openconsensus_service::unstable::grpc::with_health_and_reflection(
         Services::default().with(Intake::new(PENDING_BYTES_MAX, REQUEST_BYTES_MAX).before(api)),
         SERVICE_NAME,
         DESCRIPTORS,
@@ -54,11 +54,11 @@ pub(crate) fn services<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Servic
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        match (error.rejection(), &error) {
-            (Some(reason), _) => Self::invalid_argument(reason),
-            (None, Error::Conflict(_)) => Self::aborted(error.to_string()),
-            (None, Error::Unavailable(reason)) => Self::unavailable(reason),
-            (None, Error::Unknown) => Self::unknown(error.to_string()),
+        match &error {
+            Error::Invalid(invalid) => Self::invalid_argument(invalid.to_string()),
+            Error::Conflict(_) => Self::aborted(error.to_string()),
+            Error::Unavailable(reason) => Self::unavailable(reason),
+            Error::Unknown => Self::unknown(error.to_string()),
         }
     }
 }

@@ -11,9 +11,9 @@ use cli_common::compact::{self, CompactArgs};
 use cli_common::format::escape;
 use cli_common::outcome::{Exit, Failure, Result, write_line};
 use openconsensus::{GroupId, TokioRuntime};
-use openconsensus_service::address::{parse_list, parse_port};
 use openconsensus_service::cli::parse_seconds;
-use openconsensus_service::process::program;
+use openconsensus_service::unstable::address::{parse_list, parse_port};
+use openconsensus_service::unstable::program;
 use openconsensus_service::{Admin, Profile, Program};
 
 use crate::backup::{self, BackupArgs, RestoreArgs};
@@ -216,8 +216,7 @@ impl StoreArgs {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match &error {
-            Error::Conflict(_) => Exit::Refused,
-            Error::Unavailable(_) if error.rejection().is_some() => Exit::Refused,
+            Error::Conflict(_) | Error::Invalid(_) => Exit::Refused,
             Error::Unavailable(_) => Exit::Unavailable,
             Error::Unknown => Exit::Unknown,
         };

@@ -8,8 +8,7 @@ use std::time::Duration;
 use openconsensus::{AsyncRuntime, GroupId};
 
 use crate::command::{Answer, Command, Refused};
-use crate::limits::INVALID;
-use crate::protocol::{Failure, Reply, Request, Transport};
+use crate::protocol::{Failure, Invalid, Reply, Request, Transport};
 use crate::region::{Key, Region};
 use crate::route::{Route, Routes};
 use crate::transaction::{Refusal, Write};
@@ -38,19 +37,15 @@ pub enum Error {
     /// The transaction conflicts with another write and was not applied. Start a new one.
     #[error("transaction conflict: {0}")]
     Conflict(Refusal),
-    /// The request timed out or was [rejected](Self::rejection), and was not applied.
-    #[error("{}{}", if .0.starts_with(INVALID) { "" } else { "unavailable: " }, .0)]
+    /// The request timed out, and was not applied.
+    #[error("unavailable: {0}")]
     Unavailable(String),
+    /// The request was not applied, and a retry cannot succeed.
+    #[error("invalid request: {0}")]
+    Invalid(Invalid),
     /// The request may have been applied, or may still be.
     #[error("outcome unknown: the request timed out and may have been applied")]
     Unknown,
-}
-
-impl Error {
-    /// The reason, if the request is invalid and a retry cannot succeed: a size over its limit, or a timestamp that is too old or was never issued.
-    pub fn rejection(&self) -> Option<&str> {
-        if let Self::Unavailable(reason) = self { reason.strip_prefix(INVALID) } else { None }
-    }
 }
 
 /// A client of the store. Clones are cheap and share their state.
@@ -225,9 +220,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         attempts.note_timeout(host);
                         self.update_route(key, &route, |routes| routes.turn(key, None));
                     }
-                    Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
-                        return Err(in_doubt.error(Error::Unavailable(reason)));
-                    }
+                    Err(Failure::Invalid(invalid)) => return Err(in_doubt.error(Error::Invalid(invalid))),
                     Err(Failure::Unavailable(reason)) => last = reason,
                 }
             }

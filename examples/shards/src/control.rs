@@ -36,7 +36,7 @@ pub enum LinkError {
         found: DeploymentId,
     },
     /// The host cannot decode the request.
-    #[error("the host does not support the request: upgrade it")]
+    #[error("the host does not support the request: use the same release on all hosts and clients")]
     Unsupported,
 }
 
@@ -116,20 +116,15 @@ pub(crate) enum Query {
     Hello(Option<Sender>),
     /// Asks the directory for the deployment id, in order to adopt it.
     Join(Sender),
-    Report(Sender, Evidence, Box<Report>),
+    Report(Sender, Process, Evidence, Box<Report>),
     Overview,
-    // Hosts of earlier releases reject the following as unsupported.
-    /// A `Report` that names its process.
-    ProcessReport(Process, Sender, Evidence, Box<Report>),
     /// Asks any host for its incarnation.
     Incarnation,
-    /// An `Overview` with its unhealthy replicas.
-    Health,
     /// Asks any host to confirm the regions that it leads: these, or all.
     Confirm(Option<BTreeSet<GroupId>>),
     /// Tells the directory that a registered host is alive.
     Heartbeat(Sender, Heartbeat),
-    /// A `Health` with the faults of replicas.
+    /// An `Overview` with the unhealthy replicas and their faults.
     Diagnosis,
     /// Asks any host whether the directory has had several voters.
     Growth,
@@ -155,7 +150,6 @@ pub(crate) enum Outcome {
         host: u64,
         incarnation: u64,
     },
-    Health(Box<Overview>, BTreeSet<(GroupId, u64)>),
     Confirmed(Vec<Confirmation>),
     /// The response to a heartbeat.
     Accepted,
@@ -172,7 +166,7 @@ pub(crate) enum Outcome {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Overview {
-    /// `None` if the directory's leader runs a version without deployment ids.
+    /// The id of the deployment.
     pub deployment: Option<DeploymentId>,
     /// The regions. `Condition::silent` lists every replica that is missing, stalled or unreachable.
     pub map: Map,
@@ -186,7 +180,7 @@ pub struct Overview {
 }
 
 impl Overview {
-    /// The overview of a directory that reports only its map.
+    #[cfg(test)]
     pub(crate) fn of(map: Map) -> Self {
         let (hosts, faulty, faults) = Default::default();
         Self { deployment: None, map, hosts, faulty, faults }
@@ -270,7 +264,7 @@ mod tests {
         };
         let faults = Faults::from_iter([((4, 5), HealthFault::DiskSlow)]);
         let heartbeat = Query::Heartbeat(sender.clone(), Heartbeat { faults, is_recovering: true });
-        assert_eq!(encode(&heartbeat).unwrap(), b"\x08\x07\x08\x01a\x01\x09disk_slow\x01\x04\x05\x01");
+        assert_eq!(encode(&heartbeat).unwrap(), b"\x06\x07\x08\x01a\x01\x09disk_slow\x01\x04\x05\x01");
         for (actual, golden) in [
             (encode(&Identity { store, deployment: Some(deployment) }), &[8, 1, 9][..]),
             (encode(&Query::Hello(None)), &[0, 0]),
@@ -283,14 +277,13 @@ mod tests {
             (encode(&Outcome::Duplicate("a".into())), &[4, 1, b'a']),
             (encode(&health), &[4, 1, 3, 2]),
             (encode(&process), &[6, 1, 4]),
-            (encode(&Query::Incarnation), &[5]),
-            (encode(&Query::Health), &[6]),
-            (encode(&Query::Diagnosis), &[9]),
-            (encode(&Outcome::Accepted), &[9]),
-            (encode(&Query::Confirm(Some([4].into()))), &[7, 1, 1, 4]),
+            (encode(&Query::Incarnation), &[4]),
+            (encode(&Query::Diagnosis), &[7]),
+            (encode(&Outcome::Accepted), &[8]),
+            (encode(&Query::Confirm(Some([4].into()))), &[5, 1, 1, 4]),
             (encode(&Outcome::AlreadyRunning("a".into())), &[5, 1, b'a']),
             (encode(&Outcome::Incarnation { host: 7, incarnation: 6 }), &[6, 7, 6]),
-            (encode(&Outcome::Confirmed(vec![confirmation])), &[8, 1, 4, 0, 0, 0, 1, 0, 1, 1, 5, 1, 1, 5]),
+            (encode(&Outcome::Confirmed(vec![confirmation])), &[7, 1, 4, 0, 0, 0, 1, 0, 1, 1, 5, 1, 1, 5]),
         ] {
             assert_eq!(actual.unwrap(), golden);
         }

@@ -46,7 +46,7 @@ struct State {
     term_started: Option<Instant>,
     /// How long a host may send no report or heartbeat before it is down.
     down_after: Duration,
-    /// The latest heartbeat of each host. Hosts of earlier releases send none.
+    /// The latest heartbeat of each host.
     heartbeats: BTreeMap<u64, (Instant, Heartbeat)>,
     /// The arrival time and the timestamp of each host's latest report. A host is listed only after a full report;
     /// before that, the scheduler would underestimate its load.

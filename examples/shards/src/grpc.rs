@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openconsensus::{BoxFuture, TokioRuntime};
 use openconsensus_network_grpc::{Dialer, Tls, is_admin};
-use openconsensus_service::server::{Guarded, Intake};
+use openconsensus_service::unstable::{Guarded, Intake};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -38,8 +38,8 @@ const BYTES_MAX: usize = 64 << 20;
 /// The metadata key of a deployment id in hexadecimal: the sender's in a request, the host's in a rejection.
 const DEPLOYMENT: &str = "shards-deployment";
 
-/// Precedes a control request: a tag that no [`Request`] has, so that older hosts reject it, and the version of the control messages.
-const CONTROL: [u8; 2] = [0x7f, 1];
+/// Precedes a control request: a tag that no [`Request`] has, and the version of the control messages.
+const CONTROL: [u8; 2] = [0x7f, 2];
 
 /// Connections to hosts. Cheap to clone; all clones share them.
 #[derive(Clone, Default)]

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::protocol::Failure;
+use crate::protocol::{Failure, Invalid};
 use crate::versions::{KEY_BYTES_MAX, LAST_KEY};
 
 /// The least that `serve --retention` accepts.
@@ -15,14 +15,8 @@ pub const PAIR_BYTES_MAX: usize = (4 << 20) - 96;
 /// The maximum size of a scan page, or of a part of a batch. A larger pair travels alone.
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
-/// Starts the reason of a permanent [`Failure::Unavailable`]. Older clients could not decode a new variant; they retry and then show the reason.
-pub(crate) const INVALID: &str = "invalid request: ";
-
-/// The reason for rejecting a commit whose conflicts may have been garbage-collected.
-pub(crate) const TOO_OLD_TO_COMMIT: &str = "the transaction is too old to commit";
-
 pub(crate) fn invalid(reason: impl Display) -> Failure {
-    Failure::Unavailable(format!("{INVALID}{reason}"))
+    Failure::Invalid(Invalid::Other(reason.to_string()))
 }
 
 /// Checks the size of a write. `None` is a deletion, which also accepts the longer keys that earlier releases stored.

@@ -177,7 +177,7 @@ impl Bank {
                 Ok(()) => committed += 1,
                 Err(Error::Unknown) => unknown += 1,
                 // The transaction had no effect.
-                Err(Error::Conflict(_) | Error::Unavailable(_)) => {}
+                Err(Error::Conflict(_) | Error::Unavailable(_) | Error::Invalid(_)) => {}
             }
             self.moved.store(self.moved.load(Ordering::Relaxed).max(committed), Ordering::Relaxed);
         }

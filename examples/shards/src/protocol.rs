@@ -173,6 +173,20 @@ pub enum Failure {
     /// The host cannot serve the request, for this reason. The request had no effect.
     #[error("{0}")]
     Unavailable(String),
+    /// A retry cannot succeed. The request had no effect.
+    #[error("invalid request: {0}")]
+    Invalid(Invalid),
+}
+
+/// What is wrong with a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Invalid {
+    /// The conflicts of the commit may have been garbage-collected.
+    #[error("the transaction is too old to commit")]
+    TooOldToCommit,
+    /// For example a size over its limit, or a timestamp that is too old or was never issued.
+    #[error("{0}")]
+    Other(String),
 }
 
 /// How long a client first waits for a host's response, before it tries another host.
@@ -204,7 +218,7 @@ pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
         self.ask_in(deployment, address, request)
     }
 
-    /// Sends a control request. The default fails with [`LinkError::Unsupported`].
+    /// Sends a control request. The default fails with [`LinkError::Unsupported`], which suits only a client that reads and writes.
     fn control<'a>(
         &'a self,
         _deployment: Option<DeploymentId>,

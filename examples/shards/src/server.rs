@@ -175,7 +175,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 close(&self.raft(region).await?, region, self.inner.replicas.store()).await
             }
             Request::Time => self.issue_timestamp().await.map(Reply::Time),
-            Request::Report(report) => self.handle_report_without_id(report).await,
+            Request::Report(_) => Err(invalid("the report has no deployment id: upgrade its host")),
             Request::Locate(_) | Request::Map | Request::Why(_) | Request::Wish(_) => {
                 let raft = self.directory()?;
                 self.check_registered()?;

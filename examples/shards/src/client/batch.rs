@@ -16,8 +16,8 @@ use openconsensus::AsyncRuntime;
 use super::attempts::InDoubt;
 use super::{Client, Error, lock, rejection_error, write_command};
 use crate::command::{Command, Refused};
-use crate::limits::{INVALID, PAGE_BYTES, check_pair};
-use crate::protocol::Transport;
+use crate::limits::{PAGE_BYTES, check_pair};
+use crate::protocol::{Invalid, Transport};
 use crate::region::Key;
 use crate::transaction::Write;
 use crate::versions::Value;
@@ -30,7 +30,7 @@ const IN_FLIGHT_BYTES: usize = 4 * PAGE_BYTES;
 
 pub(super) fn check_sizes(writes: &[Write]) -> Result<(), Error> {
     let checked = writes.iter().try_for_each(|write| check_pair(&write.key, write.value.as_deref()));
-    checked.map_err(|reason| Error::Unavailable(format!("{INVALID}{reason}")))
+    checked.map_err(|reason| Error::Invalid(Invalid::Other(reason)))
 }
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
@@ -38,7 +38,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::Unknown`] if some keys may have been written, [`Error::Unavailable`] if none was.
+    /// [`Error::Unknown`] if some keys may have been written, [`Error::Unavailable`] or [`Error::Invalid`] if none was.
     pub async fn put_all(&self, writes: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
         let mut latest = BTreeMap::new();
         latest.extend(writes);
@@ -86,8 +86,10 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             let parts = std::mem::replace(&mut pending, later).into_iter();
             for result in join_all(parts.map(|part| self.send_part(part, &command, &may_be_applied))).await {
                 match result {
-                    Err(Error::Unavailable(reason)) if may_be_applied.load(Ordering::Relaxed) => {
-                        tracing::warn!(reason, "part of a batch failed");
+                    Err(reason @ (Error::Unavailable(_) | Error::Invalid(_)))
+                        if may_be_applied.load(Ordering::Relaxed) =>
+                    {
+                        tracing::warn!(%reason, "part of a batch failed");
                         return Err(Error::Unknown);
                     }
                     result => pending.extend(result?),
@@ -108,7 +110,10 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         loop {
             let result = self.change_part(&part[0].key, &mut in_doubt, || command(&part)).await;
             // Even a rejection may follow an attempt whose response was lost.
-            may_be_applied.fetch_or(!matches!(result, Err(Error::Unavailable(_))), Ordering::Relaxed);
+            may_be_applied.fetch_or(
+                !matches!(result, Err(Error::Unavailable(_) | Error::Invalid(_))),
+                Ordering::Relaxed,
+            );
             let region = match result? {
                 Ok(_) => return Ok(unsent),
                 Err(Refused::OtherRegion(region)) => region,

@@ -5,11 +5,13 @@ use openconsensus::AsyncRuntime;
 use super::batch::check_sizes;
 use super::{Client, Error, rejection_error, write_command};
 use crate::command::{Answer, Command, Refused};
-use crate::limits::TOO_OLD_TO_COMMIT;
-use crate::protocol::Transport;
+use crate::protocol::{Invalid, Transport};
 use crate::region::Key;
 use crate::transaction::{Outcome, Refusal, Write};
 use crate::versions::Timestamp;
+
+/// The first key up to this size is the primary one. Failing that, the shortest is.
+const SHORT_KEY_BYTES: usize = 64;
 
 /// The result of a commit, and the keys that are still to be committed or rolled back accordingly.
 pub(super) struct Decision {
@@ -37,7 +39,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 // The region has split.
                 Ok(Ok(_) | Err(Refused::OtherRegion(_))) => {}
                 Ok(Err(rejection)) => return Err(rejection_error(rejection)),
-                Err(error) if error.rejection() == Some(TOO_OLD_TO_COMMIT) && !may_be_retry => {
+                Err(Error::Invalid(Invalid::TooOldToCommit)) if !may_be_retry => {
                     return Err(Error::Conflict(Refusal::GivenUp));
                 }
                 Err(error) => return Err(error),
@@ -53,7 +55,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         may_be_retry: bool,
     ) -> Result<Decision, Error> {
         let locked: Vec<Key> = writes.iter().map(|write| write.key.clone()).collect();
-        let primary = locked[0].clone();
+        // Each lock has a copy of it. Every attempt must choose the same one.
+        let primary =
+            locked.iter().min_by_key(|key| key.len().max(SHORT_KEY_BYTES)).expect("there is a write").clone();
         let lock = |part: &[Write]| Command::Lock { start, primary: primary.clone(), writes: part.to_vec() };
         let prepared = async {
             self.for_each_part(writes, lock).await?;
@@ -73,7 +77,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         };
         let command = || Command::Commit { start, commit, keys: vec![primary.clone()] };
         match self.change(&primary, command).await.and_then(|response| response.map_err(rejection_error)) {
-            Err(Error::Unavailable(_)) if may_be_retry => return Err(Error::Unknown),
+            Err(Error::Unavailable(_) | Error::Invalid(_)) if may_be_retry => return Err(Error::Unknown),
             result => result?,
         };
         if !may_be_retry {
@@ -97,7 +101,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             Ok(Err(Refused::Transaction(Refusal::Committed(commit)))) => Ok(Ok(commit)),
             // GC may have removed the record of an old commit, but not while the transaction's snapshot is readable.
             Ok(Ok(_)) if self.scan_page(primary, &[], start, 0).await.is_ok() => Ok(Err(cause)),
-            Err(error) if error.rejection().is_some() => Err(error),
+            Err(error @ Error::Invalid(_)) => Err(error),
             _ => Err(Error::Unknown),
         }
     }

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use openconsensus::AsyncRuntime;
 
 use super::{Client, Error, lock};
-use crate::control::{LinkError, Outcome, Overview, Query};
-use crate::limits::INVALID;
+use crate::control::{Outcome, Overview, Query};
 use crate::protocol::{Failure, Reply, Request, Transport};
 
 const QUORUM_HINT: &str = "; check that a quorum of its hosts is up";
@@ -33,22 +32,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     pub async fn overview(&self) -> Result<Overview, Error> {
         let link = self.transport();
         self.with_directory(|host| async move {
-            let mut delivery = link.control(&host, Query::Diagnosis).await;
-            for older in [Query::Health, Query::Overview] {
-                if matches!(delivery, Err(LinkError::Unsupported)) {
-                    delivery = link.control(&host, older).await;
-                }
-            }
-            if matches!(delivery, Err(LinkError::Unsupported)) {
-                let Reply::Map(map) = link.ask(&host, Request::Map).await? else {
-                    return Err(Failure::Unknown);
-                };
-                return Ok(Overview::of(*map));
-            }
-            match link.flatten(&host, delivery)? {
+            match link.flatten(&host, link.control(&host, Query::Diagnosis).await)? {
                 Outcome::Diagnosis(overview, faulty, faults) => Ok(Overview { faulty, faults, ..*overview }),
-                Outcome::Health(overview, faulty) => Ok(Overview { faulty, ..*overview }),
-                Outcome::Overview(overview) => Ok(*overview),
                 _ => Err(Failure::Unknown),
             }
         })
@@ -79,9 +64,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                         hosts.insert(0, host);
                         return Ok(value);
                     }
-                    Err(Failure::Unavailable(reason)) if reason.starts_with(INVALID) => {
+                    Err(Failure::Invalid(invalid)) => {
                         hosts.insert(0, host);
-                        return Err(Error::Unavailable(reason));
+                        return Err(Error::Invalid(invalid));
                     }
                     Err(failure) => failure,
                 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{Either, select};
@@ -17,16 +17,12 @@ use crate::protocol::{Failure, Reply, Request, Transport};
 /// After the first host has identified itself, how long a new client waits for the others.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often a client checks whether hosts without deployment ids have been upgraded.
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(10);
-
 #[derive(Debug)]
 pub(crate) struct Link<T> {
     transport: T,
     deployment: OnceLock<DeploymentId>,
     /// A host's own client gets the deployment from the host.
     is_host_client: AtomicBool,
-    next_discovery: Mutex<Option<Instant>>,
     errors: Mutex<BTreeMap<String, LinkError>>,
 }
 
@@ -36,7 +32,6 @@ impl<T: Transport> Link<T> {
             transport,
             deployment: OnceLock::new(),
             is_host_client: AtomicBool::new(false),
-            next_discovery: Mutex::default(),
             errors: Mutex::default(),
         }
     }
@@ -55,8 +50,7 @@ impl<T: Transport> Link<T> {
 
     /// Binds the link to the deployment of `hosts`. Fails if they disagree.
     pub(super) async fn discover(&self, runtime: &impl AsyncRuntime, hosts: &[String]) -> Result<(), Error> {
-        let is_bound = self.deployment().is_some() || self.is_host_client.load(Ordering::Relaxed);
-        if is_bound || lock(&self.next_discovery).is_some_and(|at| runtime.now() < at) {
+        if self.deployment().is_some() || self.is_host_client.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut pending = FuturesUnordered::new();
@@ -67,19 +61,12 @@ impl<T: Transport> Link<T> {
         while let Either::Left((Some((host, response)), _)) =
             select(pending.next(), Box::pin(runtime.sleep_until(deadline))).await
         {
-            match response {
-                Ok(Ok(Outcome::Hello { deployment: Some(id), .. })) => {
-                    let (other, other_id) = *first.get_or_insert((host, id));
-                    if id != other_id {
-                        return Err(Error::Unavailable(format!(
-                            "the hosts disagree: {other} belongs to deployment {other_id}, and {host} to {id}"
-                        )));
-                    }
-                }
-                Err(LinkError::Unsupported) => {
-                    *lock(&self.next_discovery) = Some(runtime.now() + UPGRADE_INTERVAL);
-                }
-                _ => continue,
+            let Ok(Ok(Outcome::Hello { deployment: Some(id), .. })) = response else { continue };
+            let (other, other_id) = *first.get_or_insert((host, id));
+            if id != other_id {
+                return Err(Error::Unavailable(format!(
+                    "the hosts disagree: {other} belongs to deployment {other_id}, and {host} to {id}"
+                )));
             }
             deadline = deadline.min(runtime.now() + STRAGGLER_TIMEOUT);
         }

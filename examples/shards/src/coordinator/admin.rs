@@ -8,6 +8,7 @@ use super::requests::Change;
 use super::{Coordinator, region_not_reported};
 use crate::directory::{Command, DIRECTORY, HOSTS_MAX, HostInfo};
 use crate::faults::check_health;
+use crate::limits::check_pair;
 use crate::protocol::{Failure, Reply, Wish};
 use crate::scheduler::MERGED_BYTES_MAX;
 use crate::server::write;
@@ -52,7 +53,7 @@ impl Coordinator {
                     // The key is already a region boundary.
                     return Ok(Reply::Done);
                 }
-                Ok(Change::Split(key))
+                check_pair(&key, Some(&[])).map(|()| Change::Split(key))
             }
             Wish::Merge(DIRECTORY) => Err(format!("region {DIRECTORY} is the directory, which has no keys")),
             Wish::Merge(region) => self.check_merge(region).map(|next| Change::Merge { region, next }),

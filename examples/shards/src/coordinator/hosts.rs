@@ -13,7 +13,7 @@ use crate::control::{
 };
 use crate::directory::{Directory, HOSTS_MAX, Placed};
 use crate::faults::Faults;
-use crate::protocol::{Failure, Map, Report};
+use crate::protocol::{Failure, Map};
 use crate::scheduler::Condition;
 
 /// How long a live host may lack a replica. It may be about to apply the split that creates it.
@@ -26,8 +26,7 @@ const OVERDUE_AFTER: Duration = Duration::from_millis(650);
 #[derive(Debug)]
 pub(super) struct Reported {
     sender: Sender,
-    /// `None` for a host of an earlier release.
-    process: Option<Process>,
+    process: Process,
     at: Instant,
     disk: Option<Disk>,
     running: Option<BTreeMap<GroupId, Running>>,
@@ -41,7 +40,7 @@ pub(super) struct Reported {
 impl Reported {
     fn new(
         old: Option<Self>,
-        (sender, process): (Sender, Option<Process>),
+        (sender, process): (Sender, Process),
         evidence: Evidence,
         directory: &Directory,
         now: Instant,
@@ -125,9 +124,9 @@ impl State {
     }
 
     /// Missing replicas that a new one can replace on the same host: the host stores nothing of the region, and both it and the leader's host
-    /// support that.
+    /// have reported.
     pub(super) fn rebuildable(&self) -> BTreeSet<(GroupId, u64)> {
-        let process = |replica: u64| self.hosts.get(&(replica % HOSTS_MAX))?.process.as_ref();
+        let process = |replica: u64| self.hosts.get(&(replica % HOSTS_MAX)).map(|host| &host.process);
         let missing = self.hosts.values().flat_map(|host| host.missing.keys().copied());
         let is_rebuildable = |(group, id): &(GroupId, u64)| {
             process(*id).is_some_and(|process| !process.stopped.contains(group))
@@ -190,7 +189,7 @@ impl Coordinator {
         raft: &Raft<Shard>,
         now: Instant,
         deployment: DeploymentId,
-        (query, process): (Query, Option<Process>),
+        query: Query,
     ) -> Result<Outcome, Failure> {
         self.check_leader(raft, now)?;
         if let Query::Join(sender) | Query::Report(sender, ..) | Query::Heartbeat(sender, _) = &query
@@ -199,13 +198,9 @@ impl Coordinator {
             return Ok(Outcome::Duplicate(other));
         }
         match query {
-            Query::Hello(_)
-            | Query::ProcessReport(..)
-            | Query::Incarnation
-            | Query::Confirm(_)
-            | Query::Growth => Err(Failure::NotHere),
+            Query::Hello(_) | Query::Incarnation | Query::Confirm(_) | Query::Growth => Err(Failure::NotHere),
             Query::Join(_) => Ok(Outcome::Joined(deployment)),
-            Query::Report(sender, evidence, report) => {
+            Query::Report(sender, process, evidence, report) => {
                 {
                     let (mut state, directory) = self.state_and_directory();
                     let (host, old) = (sender.host, state.hosts.remove(&sender.host));
@@ -217,11 +212,6 @@ impl Coordinator {
                 Ok(Outcome::Orders(Box::new(reply), addresses_in_use(&self.directory())))
             }
             Query::Overview => Ok(Outcome::Overview(Box::new(self.overview(deployment, now)))),
-            Query::Health => {
-                let overview = self.overview(deployment, now);
-                let faulty = overview.faulty.clone();
-                Ok(Outcome::Health(Box::new(overview), faulty))
-            }
             Query::Diagnosis => {
                 let overview = self.overview(deployment, now);
                 let (faulty, faults) = (overview.faulty.clone(), overview.faults.clone());
@@ -274,7 +264,7 @@ impl Coordinator {
 
     /// The incarnation in a host's latest report.
     pub(crate) fn incarnation(&self, host: u64) -> Option<u64> {
-        Some(self.state().hosts.get(&host)?.process.as_ref()?.incarnation)
+        Some(self.state().hosts.get(&host)?.process.incarnation)
     }
 
     /// The address of another host that has the sender's id and may be alive.
@@ -285,19 +275,6 @@ impl Coordinator {
         };
         let other = &state.hosts.get(&sender.host).filter(is_alive)?.sender;
         (other.store != sender.store && other.address != sender.address).then(|| other.address.clone())
-    }
-
-    /// Accepts a report without a deployment id only from a registered host at its registered address, for rolling upgrades.
-    pub(crate) fn admit_without_id(&self, report: &Report) -> Result<(), Failure> {
-        let (mut state, directory) = self.state_and_directory();
-        if directory.address(report.host) != Some(&report.info.address) {
-            let reason =
-                format!("the report of unknown host {} has no deployment id: upgrade that host", report.host);
-            return Err(Failure::Unavailable(reason));
-        }
-        // The host was rolled back to an earlier release, so its evidence would go stale.
-        state.hosts.remove(&report.host);
-        Ok(())
     }
 
     /// The addresses of hosts that have replicas and have missed a report. Empty unless this host receives the reports.

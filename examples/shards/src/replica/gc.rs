@@ -15,7 +15,7 @@ const COLLECTED_MAX: usize = 1000;
 
 /// The keys before `next` have no garbage at `before`, so the next GC command can start there.
 ///
-/// It only saves work. A replica that has restarted, or runs an earlier release, scans from the start and removes the same rows.
+/// It only saves work. A replica that has restarted scans from the start and removes the same rows.
 #[derive(Debug, Default)]
 pub(super) struct Swept {
     before: Timestamp,

@@ -159,17 +159,14 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         query: Query,
     ) -> Result<Outcome, Failure> {
         let Inner { control, coordinator, info, replicas, runtime, .. } = &*self.inner;
-        let (query, process) = match query {
+        match query {
             Query::Incarnation => {
                 return Ok(Outcome::Incarnation { host: self.id(), incarnation: self.process().incarnation });
             }
             Query::Confirm(wanted) => return Ok(Outcome::Confirmed(self.confirm(wanted).await)),
             Query::Growth => return self.growth().map_err(unavailable),
-            Query::ProcessReport(process, sender, evidence, report) => {
-                (Query::Report(sender, evidence, report), Some(process))
-            }
-            query => (query, None),
-        };
+            _ => {}
+        }
         if let Query::Hello(Some(sender)) | Query::Report(sender, ..) | Query::Heartbeat(sender, _) = &query {
             let theirs = theirs.ok_or_else(|| unavailable("the request has no deployment id"))?;
             if own.is_none() {
@@ -190,27 +187,20 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         if matches!(query, Query::Diagnosis) {
             self.check_registered()?;
         }
-        if let Query::Report(sender, ..) = &query {
+        if let Query::Report(sender, process, ..) = &query {
             coordinator.check_leader(&raft, runtime.now())?;
-            if let Some(other) = self.other_process(sender, process.as_ref()).await {
+            if let Some(other) = self.other_process(sender, process).await {
                 tracing::warn!(
                     host = sender.host,
                     running = other,
                     rejected = sender.address,
                     "two processes have the same host id"
                 );
-                // Hosts of earlier releases know only `Duplicate`, which fails their health check.
-                return Ok(if process.is_some() {
-                    Outcome::AlreadyRunning(other)
-                } else {
-                    Outcome::Duplicate(other)
-                });
+                return Ok(Outcome::AlreadyRunning(other));
             }
             self.check_address(sender).await?;
         }
-        coordinator
-            .control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, (query, process))
-            .await
+        coordinator.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, query).await
     }
 
     /// Waits until the directory has rejected this host for the id of a live one, and returns the reason. If it kept running, it would take
@@ -229,19 +219,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    pub(super) async fn handle_report_without_id(&self, report: Report) -> Result<Reply, Failure> {
-        let Inner { client, coordinator, info, runtime, .. } = &*self.inner;
-        let raft = self.directory()?;
-        self.check_may_admit(report.host)?;
-        coordinator.check_leader(&raft, runtime.now())?;
-        if let Err(rejection) = coordinator.admit_without_id(&report) {
-            // Over a custom transport without control requests, no host can send an id.
-            let probe = client.transport().control(&info.address, Query::Hello(None)).await;
-            if !matches!(probe, Err(LinkError::Unsupported)) {
-                return Err(rejection);
-            }
-        }
-        coordinator.handle(&raft, runtime.now(), Request::Report(report)).await
+    /// Hands the directory a report that no host has sent. Tests play a registered host with it.
+    #[doc(hidden)]
+    pub async fn inject_report(&self, report: Report) -> Result<Reply, Failure> {
+        let Inner { coordinator, runtime, .. } = &*self.inner;
+        coordinator.handle(&self.directory()?, runtime.now(), Request::Report(report)).await
     }
 
     /// The state of the deployment, if this host leads the directory.
@@ -303,14 +285,13 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 return Err(unavailable(reason));
             }
             let delivery = if self.deployment().is_some() {
-                self.deliver_report(address, report, evidence).await
+                let query =
+                    Query::Report(self.sender(), self.process(), evidence.clone(), Box::new(report.clone()));
+                link.control(address, query).await
             } else {
                 self.check_listed(address).await?;
                 link.control(address, Query::Join(self.sender())).await
             };
-            if matches!(delivery, Err(LinkError::Unsupported)) {
-                return self.report_without_id(address, report).await;
-            }
             match link.flatten(address, delivery)? {
                 Outcome::Joined(deployment) => self.adopt(deployment).await.map_err(unavailable)?,
                 Outcome::Orders(reply, addresses) => {
@@ -329,37 +310,12 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
                 Outcome::Hello { .. }
                 | Outcome::Overview(_)
                 | Outcome::Incarnation { .. }
-                | Outcome::Health(..)
                 | Outcome::Confirmed(_)
                 | Outcome::Accepted
                 | Outcome::Growth { .. }
                 | Outcome::Diagnosis(..) => return Err(Failure::Unknown),
             }
         }
-    }
-
-    /// Sends a report with this process's incarnation, or without it if the directory's leader runs an earlier release.
-    async fn deliver_report(&self, address: &str, report: &Report, evidence: &Evidence) -> Delivery<Outcome> {
-        let (link, report) = (self.inner.client.transport(), || Box::new(report.clone()));
-        match link
-            .control(address, Query::ProcessReport(self.process(), self.sender(), evidence.clone(), report()))
-            .await
-        {
-            Err(LinkError::Unsupported) => {
-                link.control(address, Query::Report(self.sender(), evidence.clone(), report())).await
-            }
-            delivery => delivery,
-        }
-    }
-
-    /// Reports to a directory leader that is not upgraded yet. It cannot prove its deployment, so it may delete no replica.
-    async fn report_without_id(&self, address: &str, report: &Report) -> Result<Reply, Failure> {
-        self.check_listed(address).await?;
-        let mut reply = self.inner.client.transport().ask(address, Request::Report(report.clone())).await?;
-        if let Reply::Orders { over, .. } = &mut reply {
-            over.clear();
-        }
-        Ok(reply)
     }
 
     /// Without ids to compare, a host with replicas trusts only a directory that lists it under one of its addresses.

@@ -25,7 +25,7 @@ const GROWTH_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// The listed address of the sender's host, if another process with its id responds there.
-    pub(super) async fn other_process(&self, sender: &Sender, process: Option<&Process>) -> Option<String> {
+    pub(super) async fn other_process(&self, sender: &Sender, process: &Process) -> Option<String> {
         // That host has another store. It may be an empty one that took the id, so the sender's replicas must keep running.
         if self.inner.coordinator.duplicate_of(sender, self.inner.runtime.now()).is_some() {
             return None;
@@ -35,7 +35,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
             return self.still_runs_at(&listed, sender.host, &sender.address).await.then_some(listed);
         }
         // Copies that advertise the same address report in turn.
-        let own = process?.incarnation;
+        let own = process.incarnation;
         self.inner.coordinator.incarnation(sender.host).filter(|previous| *previous != own)?;
         let Outcome::Incarnation { host, incarnation } = self.probe(&listed, Query::Incarnation).await?
         else {

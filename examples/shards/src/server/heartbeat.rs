@@ -26,7 +26,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Tries each known host once, and returns whether the directory accepted the heartbeat. A leader of an earlier release never does,
+    /// Tries each known host once, and returns whether the directory accepted the heartbeat. The next one follows soon,
     /// so the client's retries would only add load.
     async fn send_heartbeat(&self) -> bool {
         let client = &self.inner.client;

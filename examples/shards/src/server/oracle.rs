@@ -123,7 +123,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         {
             return Ok(now);
         }
-        // This finds the leader, and hosts of earlier releases support it.
+        // This finds the leader.
         client.time().await.map_err(|error| Failure::Unavailable(format!("the timestamp oracle is {error}")))
     }
 }

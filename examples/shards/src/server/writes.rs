@@ -11,8 +11,8 @@ use super::reads::store_failure;
 use super::{Server, write};
 use crate::Shard;
 use crate::command::{Answer, Command, Refused};
-use crate::limits::{TOO_OLD_TO_COMMIT, check_pair, invalid};
-use crate::protocol::{Failure, Transport};
+use crate::limits::{check_pair, invalid};
+use crate::protocol::{Failure, Invalid, Transport};
 use crate::replicas::Logs;
 use crate::transaction::{Refusal, Write};
 use crate::versions::{SPAN, Timestamp};
@@ -150,7 +150,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let replica = self.inner.replicas.store().read().and_then(|view| view.replica(region));
         let collected = replica.map_err(store_failure)?.ok_or(Failure::NotHere)?.collected;
         if start < self.retention_cutoff(commit, 2).max(collected) {
-            Err(invalid(TOO_OLD_TO_COMMIT))
+            Err(Failure::Invalid(Invalid::TooOldToCommit))
         } else {
             Ok(())
         }

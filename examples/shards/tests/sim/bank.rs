@@ -54,7 +54,7 @@ async fn move_money(world: &World, number: u64) -> (u64, u64) {
         match moved {
             Ok(_) => committed += 1,
             Err(Error::Unknown) => unknown += 1,
-            Err(Error::Conflict(_) | Error::Unavailable(_)) => {}
+            Err(Error::Conflict(_) | Error::Unavailable(_) | Error::Invalid(_)) => {}
         }
         runtime.let_pass(Duration::from_millis(random.u64(..50))).await;
     }

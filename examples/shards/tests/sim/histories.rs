@@ -36,7 +36,7 @@ fn record_outcome(call: Call<KvRequest, KvResponse>, done: &Result<(), Error>) {
         Ok(()) => call.returned(KvResponse::Done),
         Err(Error::Unknown) => call.unknown(),
         // Both errors mean that the write was not applied.
-        Err(Error::Conflict(_) | Error::Unavailable(_)) => call.absent(),
+        Err(Error::Conflict(_) | Error::Unavailable(_) | Error::Invalid(_)) => call.absent(),
     }
 }
 

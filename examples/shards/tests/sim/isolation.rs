@@ -211,7 +211,10 @@ fn invalid_requests_are_rejected_and_harm_no_other_client() {
         assert_eq!(snapshot.get(b"k").await, Ok(Some(vec![1])));
         assert_eq!(client.scan(b"", b"", 9).await, Ok(vec![(k(), vec![2])]));
         let error = client.put(&[1; KEY_BYTES_MAX + 1], Some(vec![])).await.unwrap_err();
-        assert_eq!(error.rejection(), Some("the key has 4097 bytes; the limit is 4096"));
+        assert_eq!(error.to_string(), "invalid request: the key has 4097 bytes; the limit is 4096");
+        let split = || Request::Wish(Wish::Split(vec![1; KEY_BYTES_MAX + 1]));
+        let reply = client.ask_directory(split).await;
+        assert!(matches!(&reply, Ok(Reply::Reason(text)) if text.contains("limit is 4096")), "{reply:?}");
     }
     scenario(|sim| sim.run(run(sim)));
 }
@@ -231,6 +234,39 @@ fn batches_and_pages_are_bounded_by_bytes() {
             pages.push(page.iter().map(|(_, value)| value.len()).collect::<Vec<_>>());
         }
         assert_eq!(pages, [&sizes[..2], &sizes[2..3], &sizes[3..4], &sizes[4..]]);
+    }
+    scenario(|sim| sim.run(run(sim)));
+}
+
+/// Asserts that no lock carries a long primary key.
+#[derive(Clone, Debug)]
+struct ShortPrimaries(Links, Arc<AtomicUsize>);
+
+impl Transport for ShortPrimaries {
+    fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>> {
+        if let Request::Change { command: Command::Lock { primary, .. }, .. } = &request {
+            assert_eq!(primary, b"b");
+            self.1.fetch_add(1, Ordering::Relaxed);
+        }
+        self.0.ask(address, request)
+    }
+}
+
+#[test]
+fn long_first_key_is_not_copied_into_every_lock() {
+    async fn run(sim: &Sim) {
+        let (world, locks) = (World::start(sim, 1, Goals::default()).await, Arc::<AtomicUsize>::default());
+        let transport = ShortPrimaries(world.links.clone(), locks.clone());
+        let client = Client::new(sim.world(), transport, vec!["host-1".into()]);
+        // Too large for one phase.
+        let (keys, value) = ([&[b'a'; KEY_BYTES_MAX][..], b"b", b"c"], Some(vec![1; 400_000]));
+        let mut transaction = client.begin().await.unwrap();
+        keys.iter().for_each(|key| transaction.put(key, value.clone()));
+        transaction.commit_and_unlock().await.unwrap();
+        assert!(0 < locks.load(Ordering::Relaxed));
+        for key in keys {
+            assert!(client.begin().await.unwrap().get(key).await.unwrap() == value);
+        }
     }
     scenario(|sim| sim.run(run(sim)));
 }

@@ -44,7 +44,7 @@ async fn transact(client: &SimClient, number: u64, all: &Transactions, lists: &[
         Ok(_) => record.committed(),
         Err(Error::Unknown) => record.unknown(),
         // Both errors mean that the transaction was not applied.
-        Err(Error::Conflict(_) | Error::Unavailable(_)) => record.absent(),
+        Err(Error::Conflict(_) | Error::Unavailable(_) | Error::Invalid(_)) => record.absent(),
     }
 }
 

@@ -86,7 +86,7 @@ async fn report(world: &World, host: u64, regions: Vec<(Placed, Condition)>) -> 
     let info = info(host);
     let report =
         Report { host, info, regions, are_all: true, lost: Vec::new(), doubtful: Vec::new(), time: 0 };
-    match world.server(1).unwrap().answer(Request::Report(report)).await {
+    match world.server(1).unwrap().inject_report(report).await {
         Ok(Reply::Orders { orders, .. }) => orders.into_iter().map(|(_, order)| order).collect(),
         other => panic!("{other:?}"),
     }
