@@ -365,10 +365,13 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
   cargo build --workspace --lib --examples --target-dir ..
 }
 
-gate_minimum() { # The published crates compile with the oldest version that they allow of each direct dependency.
+gate_minimum() { # The published crates compile, and the transport's tests pass, with the oldest allowed version of each direct dependency.
   python3 .ci/minimum_versions.py target/minimum
   need_rocksdb
-  cargo check --locked --manifest-path target/minimum/Cargo.toml
+  step cargo check --locked --manifest-path target/minimum/Cargo.toml
+  local tests=(cargo test --locked --manifest-path target/minimum/transport/Cargo.toml --test it --)
+  step "${tests[@]}"
+  step "${tests[@]}" --ignored lifetimes::
 }
 
 check_markdown_links() {

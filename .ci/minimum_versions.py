@@ -2,6 +2,7 @@
 
 Usage: minimum_versions.py DIRECTORY. Stable Cargo cannot select minimums, so the application pins them.
 Cargo selects the indirect dependencies. Fails unless each published crate then gets the versions it names.
+The package `transport` shares its lock file, and has the integration tests of the gRPC crate.
 """
 
 import json
@@ -44,7 +45,12 @@ def minimums(crate: Package) -> dict[str, str]:
 
 
 def write_application(directory: Path, crates: list[Package]) -> None:
-    lines = ['package = { name = "minimum", edition = "2024" }', "workspace = {}", "[dependencies]"]
+    lines = [
+        'package = { name = "minimum", edition = "2024" }',
+        'workspace = { members = ["transport"] }',
+        "profile.dev = { debug = false }",
+        "[dependencies]",
+    ]
     pins: dict[str, str] = {}
     for crate in crates:
         path = json.dumps(str(Path(crate["manifest_path"]).parent))
@@ -57,6 +63,27 @@ def write_application(directory: Path, crates: list[Package]) -> None:
     (directory / "src/lib.rs").write_text("")
     (directory / "Cargo.toml").write_text("\n".join(lines) + "\n")
     (directory / "Cargo.lock").unlink(missing_ok=True)
+
+
+def write_tests(directory: Path, crate: Package) -> None:
+    """Cargo runs no test of a crate outside the workspace, so a package in it borrows the tests' source."""
+    test = next(target for target in crate["targets"] if target["name"] == "it")
+    path, features = json.dumps(str(Path(crate["manifest_path"]).parent)), sorted(crate["features"])
+    lines = [
+        f'package = {{ name = "{directory.name}", edition = "2024" }}',
+        f'test = [{{ name = "it", path = {json.dumps(test["src_path"])} }}]',
+        "[features]",
+        f"default = {json.dumps(features)}",
+        *(f'{feature} = ["{crate["name"]}/{feature}"]' for feature in features),
+    ]
+    sections = {None: ["[dependencies]", f"{crate['name']}.path = {path}"], "dev": ["[dev-dependencies]"]}
+    for used in crate["dependencies"]:
+        source = f'version = "{used["req"]}"' if used["source"] else f"path = {json.dumps(used['path'])}"
+        defaults, enabled = json.dumps(used["uses_default_features"]), json.dumps(used["features"])
+        options = f"{source}, default-features = {defaults}, features = {enabled}"
+        sections[used["kind"]].append(f"{used['name']} = {{ {options} }}")
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / "Cargo.toml").write_text("\n".join(lines + sections[None] + sections["dev"]) + "\n")
 
 
 def mismatches(manifest: Path, crates: list[Package]) -> set[tuple[str, str, str]]:
@@ -76,6 +103,8 @@ def main() -> None:
     members = [crate for manifest in WORKSPACES for crate in metadata(manifest, "--no-deps")["packages"]]
     crates = [crate for crate in members if crate["publish"] != []]
     write_application(directory, crates)
+    transport = next(crate for crate in crates if crate["name"] == "openconsensus-network-grpc")
+    write_tests(directory / "transport", transport)
     application = directory / "Cargo.toml"
     # A requirement that spans two incompatible versions gets the later one, beside the pinned one.
     for name, least, used in mismatches(application, crates):
