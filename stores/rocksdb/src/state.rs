@@ -33,7 +33,7 @@ impl<C: SendConfig> State<C> {
     pub(crate) fn apply(&self, batch: &ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         let database = self.reader.database()?;
         let commands = batch.commands_len();
-        let transaction = Transaction::new(&database, commands);
+        let transaction = Transaction::new(&database);
         let result = catch_panic(|| self.application.apply(&transaction, batch));
         // First, because a failed read may be why `apply` has panicked.
         let mut writes = transaction.finish()?;

@@ -4,7 +4,6 @@
 //! iterators point, and a rollback to a savepoint indexes the whole batch again.
 
 mod cursor;
-mod deprecated;
 mod family;
 mod pending;
 mod reads;
@@ -50,7 +49,6 @@ struct Batch<'a> {
     families: Vec<Family<'a>>,
     /// The number of the family `default`.
     default: usize,
-    commands: usize,
     pending: Mutex<Pending>,
     seeks: Seeks,
     /// Why the batch must not commit.
@@ -161,21 +159,13 @@ impl<'a> Transaction<'a> {
         Err(self.batch.reject("a command called `rollback_to_savepoint` without `set_savepoint`"))
     }
 
-    /// For a batch with that many `commands`.
-    pub(crate) fn new(database: &'a Database, commands: usize) -> Self {
+    pub(crate) fn new(database: &'a Database) -> Self {
         let families = Family::all(database);
         let default = families.iter().position(|family| family.name == DEFAULT_COLUMN_FAMILY_NAME);
         let default = default.expect("every schema has it");
         let pending = Mutex::new(Pending::new(families.len()));
-        let batch = Batch {
-            database,
-            families,
-            default,
-            commands,
-            pending,
-            seeks: Seeks::default(),
-            failure: OnceLock::new(),
-        };
+        let batch =
+            Batch { database, families, default, pending, seeks: Seeks::default(), failure: OnceLock::new() };
         Self { batch, not_sync: PhantomData }
     }
 

@@ -275,9 +275,6 @@ pub enum Content<'a> {
     Closed,
     /// The group and all its data were deleted.
     Removed,
-    /// The log was opened.
-    #[deprecated(note = "never produced: only format 1 has such frames")]
-    Opened,
 }
 
 impl<'a> Content<'a> {

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::ops::Bound;
 
-use rocksdb::{Direction, Error, WriteBatchWithTransaction};
+use rocksdb::{Direction, Error, WriteBatch};
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
 use super::family::{Bytes, Family, Key};
@@ -105,11 +105,6 @@ impl Pending {
         true
     }
 
-    pub(super) fn rollback(&mut self, families: &[Family<'_>]) {
-        self.savepoints = vec![0];
-        self.rollback_to_savepoint(families);
-    }
-
     /// The latest write of a key.
     pub(super) fn latest(&mut self, family: &Family<'_>, key: &[u8]) -> Option<WriteId> {
         let writes = self.families[family.number].as_mut()?;
@@ -186,11 +181,8 @@ impl Pending {
         }
     }
 
-    pub(super) fn write_batch<const TRANSACTION: bool>(
-        &self,
-        families: &[Family<'_>],
-    ) -> WriteBatchWithTransaction<TRANSACTION> {
-        let mut batch = WriteBatchWithTransaction::default();
+    pub(super) fn write_batch(&self, families: &[Family<'_>]) -> WriteBatch {
+        let mut batch = WriteBatch::default();
         for (family, writes) in families.iter().zip(&self.families) {
             for Write { key, change, .. } in
                 writes.iter().flat_map(|writes| &writes.kept).map(|&id| &self.log[id])

@@ -115,23 +115,17 @@ fn with_one_lifetime<'a>(db: &'a Transaction<'_>) -> &'a Transaction<'a> {
 }
 
 /// Calls the methods of RocksDB's transaction, with their types.
-#[expect(deprecated)]
 fn use_transaction(db: &Transaction<'_>, cf: &ColumnFamily) -> Result<(), Error> {
     is_send(with_one_lifetime(db));
-    db.put("undone", "")?;
-    db.rollback()?;
     let mut writes = WriteBatchWithTransaction::<true>::default();
     writes.put("a", "");
     writes.merge("a", "1");
     writes.put_cf(cf, "a", "2");
     writes.delete_cf(cf, "b");
     db.rebuild_from_writebatch(&writes)?;
-    let written: WriteBatchWithTransaction<true> = db.get_writebatch();
-    assert_eq!(written.len(), writes.len());
-    assert!(db.prepare().is_err() && db.set_name(b"name").is_err() && db.get_name() == Some(Vec::new()));
 
     let options = &ReadOptions::default();
-    let values: [Result<Option<Vec<u8>>, Error>; 14] = [
+    let values: [Result<Option<Vec<u8>>, Error>; 12] = [
         db.get("a"),
         db.get_cf(cf, "a"),
         db.get_opt("a", options),
@@ -144,10 +138,8 @@ fn use_transaction(db: &Transaction<'_>, cf: &ColumnFamily) -> Result<(), Error>
         db.multi_get_cf([(cf, "a")]).remove(0),
         db.multi_get_opt(["a"], options).remove(0),
         db.multi_get_cf_opt([(&cf, "a")], options).remove(0),
-        db.snapshot().get("a"),
-        db.snapshot().get_cf_opt(cf, "a", ReadOptions::default()),
     ];
-    assert_eq!(values.map(|value| value.unwrap().unwrap()).concat(), b"12".repeat(7));
+    assert_eq!(values.map(|value| value.unwrap().unwrap()).concat(), b"12".repeat(6));
     let pinned: [Result<Option<DBPinnableSlice<'_>>, Error>; 8] = [
         db.get_pinned("a"),
         db.get_pinned_cf(cf, "a"),

@@ -58,10 +58,8 @@ fn a_failed_read_stops_the_node_though_apply_ignores_it() {
 }
 
 #[test]
-#[expect(deprecated)]
 fn a_call_whose_result_would_differ_between_nodes_stops_the_node() {
-    let steps: [(Step, &str); 4] = [
-        (|db| _ = db.rollback(), "use a savepoint"),
+    let steps: [(Step, &str); 3] = [
         (|db| while db.rollback_to_savepoint().is_ok() {}, "without `set_savepoint`"),
         (
             |db| {
