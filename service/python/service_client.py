@@ -20,7 +20,6 @@ from service_routing import (
     CLUSTER_ID,
     FINAL_CODES,
     FINAL_KINDS,
-    FORWARD_KEY,
     PROBE_SECONDS,
     RETRY_KINDS,
     Busy,
@@ -51,10 +50,6 @@ __all__ = [
     "ServiceError",
     "Unavailable",
 ]
-
-# Deprecated: the client no longer reads these two.
-ATTEMPT_SECONDS = 5.0
-FORWARD = (FORWARD_KEY, "leader")
 
 # A node sends a page at least once a second.
 PAGE_SECONDS = 1.1

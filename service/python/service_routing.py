@@ -53,8 +53,8 @@ FINAL_CODES = {
     grpc.StatusCode.PERMISSION_DENIED,
     grpc.StatusCode.INVALID_ARGUMENT,
 }
-# Neither gRPC nor a witness has a code for these causes.
-LASTING_CAUSE = re.compile("certificate|peer name|verification|is a witness", re.IGNORECASE)
+# gRPC has no code for a failed TLS handshake. A match only spares the retries: it never decides whether a write had an effect.
+HANDSHAKE_FAILURE = re.compile("certificate|peer name|verification", re.IGNORECASE)
 
 Result = TypeVar("Result")
 Metadata = tuple[tuple[str, str], ...]
@@ -296,7 +296,7 @@ class Router:
         if kind == admin.Failure.BUSY:
             call.pause(1.0)
             return Busy(f"{link.address}: {rejected}")
-        if LASTING_CAUSE.search(str(rejected)):
+        if kind == admin.Failure.NOT_READY and not call.is_write and not forward and is_witness(link):
             call.lasting[link.address] = rejected
         if hint:
             self._follow(link, hint, forward)
@@ -308,7 +308,7 @@ class Router:
         return Unavailable(f"{link.address}: {rejected}")
 
     def _after_status(self, call: Call, link: Link, status: grpc.RpcError) -> ServiceError:
-        text = f"{link.address}: {status.details()}"
+        text, host = f"{link.address}: {status.details()}", link.address.rpartition(":")[0]
         if status.code() in FINAL_CODES:
             raise ServiceError(text)
         if status.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
@@ -321,10 +321,12 @@ class Router:
         if status.code() == grpc.StatusCode.FAILED_PRECONDITION:
             if isinstance(status, grpc.Call) and cluster_of(status) not in (None, self.cluster_id):
                 call.lasting[link.address] = ClusterChanged(text)
+        elif status.code() == grpc.StatusCode.UNAUTHENTICATED:
+            call.lasting[link.address] = ServiceError(text)
         elif link.status is None and "TSI_DATA_CORRUPTED" in text:
             # That is how gRPC reports the alert that follows a TLS 1.3 handshake.
             call.lasting[link.address] = ServiceError(f"{text}; the node has rejected this certificate")
-        elif LASTING_CAUSE.search(text):
+        elif link.status is None and HANDSHAKE_FAILURE.search(text.replace(host, "")):
             call.lasting[link.address] = ServiceError(text)
         if link.status is None:
             self._unreachable_until[link.address] = time.monotonic() + UNREACHABLE_SECONDS
@@ -469,10 +471,14 @@ def is_same_process(before: admin.NodeStatus | None, now: admin.NodeStatus | Non
     )
 
 
+def is_witness(link: Link) -> bool:
+    status = link.status or admin.NodeStatus()
+    return any(one.id == status.id and "witness" in one.kind for one in status.membership.members)
+
+
 def rank(link: Link) -> tuple[bool, bool, bool]:
     status = link.status or admin.NodeStatus()
-    is_witness = any(one.id == status.id and "witness" in one.kind for one in status.membership.members)
-    return has_leader(status), not is_witness, status.leader == status.id
+    return has_leader(status), not is_witness(link), status.leader == status.id
 
 
 def client_address(member: admin.Member) -> str:

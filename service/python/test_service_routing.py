@@ -180,7 +180,14 @@ class Routing(unittest.TestCase):
         with self.assertRaises(OutcomeUnknown):
             client.write(0)
 
+    def test_the_text_of_a_rejection_does_not_end_the_retries(self) -> None:
+        self.members.pop()
+        script = iter([admin.Failure(kind=admin.Failure.NOT_READY, text="certificate verification")] * 3)
+        self.one.serve = lambda _: next(script, None)
+        self.assertEqual(self.client().query(0)[0], 1)
+
     def test_a_query_fails_at_once_if_only_a_witness_is_reachable(self) -> None:
+        self.members[0].kind = "witness"
         client = self.client()
         self.one.serve = lambda _: admin.Failure(kind=admin.Failure.NOT_READY, text="this node is a witness")
         self.assertEqual(client.query(0)[0], 2)
