@@ -3,27 +3,27 @@
 //! [`main`] is a whole program. A program with commands of its own flattens [`Command`], or only [`AdminCommand`] and
 //! [`RepairCommand`].
 
-mod autopilot;
-mod backup;
+pub(crate) mod autopilot;
+pub(crate) mod backup;
 #[cfg(feature = "certs")]
-mod certs;
+pub(crate) mod certs;
 mod client;
 mod commands;
-mod compare;
-mod control;
-mod data;
-mod log;
-mod member;
+pub(crate) mod compare;
+pub(crate) mod control;
+pub(crate) mod data;
+pub(crate) mod log;
+pub(crate) mod member;
 mod new_cluster;
 mod program;
 mod readmit;
-mod recover;
+pub(crate) mod recover;
 mod serve;
 mod source;
-mod status;
+pub(crate) mod status;
 mod tls;
 mod values;
-mod zones;
+pub(crate) mod zones;
 
 use std::time::Duration;
 
@@ -32,38 +32,26 @@ use futures::future::BoxFuture;
 use crate::Program;
 use crate::process::outcome::{Exit, Failure};
 
-#[doc(hidden)]
-pub use autopilot::AutopilotArgs;
-#[doc(hidden)]
-pub use backup::{BackupArgs, RestoreArgs, backup, restore};
+use backup::{BackupArgs, RestoreArgs, backup, restore};
 #[cfg(feature = "certs")]
-#[doc(hidden)]
-pub use certs::{CertsArgs, certs};
+use certs::{CertsArgs, certs};
 pub use client::ClientArgs;
 pub use commands::{AdminCommand, CompletionsArgs, RepairCommand, completions};
-#[doc(hidden)]
-pub use compare::{CompareArgs, compare};
-#[doc(hidden)]
-pub use control::{
-    CampaignArgs, ClearDivergenceArgs, ConfigArgs, ForgetLeaderArgs, NodeArgs, PauseArgs, PurgeArgs,
-    SnapshotArgs, campaign, clear_divergence, config, elections, forget_leader, heartbeats, purge, snapshot,
+use compare::{CompareArgs, compare};
+use control::{
+    CampaignArgs, ClearDivergenceArgs, ConfigArgs, ForgetLeaderArgs, PauseArgs, PurgeArgs, SnapshotArgs,
+    campaign, clear_divergence, config, elections, forget_leader, heartbeats, purge, snapshot,
 };
-#[doc(hidden)]
-pub use data::{Position, QueryArgs, SubscribeArgs, WriteArgs, query, subscribe, write};
-#[doc(hidden)]
-pub use log::{LogArgs, log};
-#[doc(hidden)]
-pub use member::{MemberArgs, TransferArgs, member, transfer};
+use data::{QueryArgs, SubscribeArgs, WriteArgs, query, subscribe, write};
+use log::{LogArgs, log};
+use member::{MemberArgs, TransferArgs, member, transfer};
 pub use program::{Command, GlobalArgs, main, main_with, main_with_store};
-#[doc(hidden)]
-pub use recover::{RecoverArgs, recover};
+use recover::{RecoverArgs, recover};
 pub use serve::ServeArgs;
-#[doc(hidden)]
-pub use status::{StatusArgs, status};
+use status::{StatusArgs, status};
 pub use tls::TlsArgs;
 pub use values::parse;
-#[doc(hidden)]
-pub use zones::{ZonesArgs, zones};
+use zones::{ZonesArgs, zones};
 
 /// The part of a command that does not depend on the program. It is boxed, so that it is compiled once and not in each program.
 type Run = BoxFuture<'static, Result<Exit, Failure>>;

@@ -7,17 +7,17 @@
 mod admin;
 mod backoff;
 mod backup;
-mod call;
+pub(crate) mod call;
 mod connection;
 mod connections;
 mod control;
 mod data;
 mod errors;
-mod feed;
+pub(crate) mod feed;
 mod identity;
-mod lease;
+pub(crate) mod lease;
 mod link;
-mod merge;
+pub(crate) mod merge;
 mod parts;
 mod program;
 mod routing;
@@ -34,18 +34,14 @@ use crate::process::outcome::{Exit, Failure};
 use crate::tls::Tls;
 
 pub use admin::Admin;
-#[doc(hidden)]
-pub use call::{Plan, Safety, Target};
+pub(crate) use call::{Safety, Target};
 pub use connection::Connection;
 pub(crate) use connections::Connections;
 pub use data::Client;
 pub(crate) use errors::{describe, is_not_sent, is_untrusted};
-#[doc(hidden)]
-pub use feed::{Feed, Page};
-#[doc(hidden)]
-pub use lease::{Metadata, Stub};
-#[doc(hidden)]
-pub use merge::{Merger, Responses, WriteProtocol};
+pub(crate) use feed::{Feed, Page};
+pub(crate) use lease::Stub;
+pub(crate) use merge::{Merger, Responses, WriteProtocol};
 pub use parts::{BackupParts, Part, Parts};
 pub use program::Program;
 pub(crate) use rpc::send_unary;

@@ -6,25 +6,18 @@
 // The print macros panic on a closed pipe.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-// The hidden items are the parts from which `kv` and `shards` build servers of their own. They stay compatible like all others.
-#[doc(hidden)]
-pub mod address;
-#[doc(hidden)]
-pub mod alerts;
+mod address;
+mod alerts;
 mod application;
 pub mod autopilot;
 #[cfg(feature = "cli")]
 pub mod cli;
 pub mod client;
 #[cfg(feature = "dashboard")]
-#[doc(hidden)]
-pub mod dashboard;
-#[doc(hidden)]
-pub mod grpc;
-#[doc(hidden)]
-pub mod http;
-#[doc(hidden)]
-pub mod metrics;
+mod dashboard;
+mod grpc;
+mod http;
+mod metrics;
 pub mod node;
 #[cfg(all(feature = "snapshot-store", any(feature = "fjall", feature = "redb")))]
 pub mod outgrow;
@@ -39,6 +32,8 @@ pub mod store;
 pub mod testing;
 mod tls;
 mod typed;
+#[doc(hidden)]
+pub mod unstable;
 
 pub use application::{Application, CommandOf, ResponseOf};
 pub use autopilot::Autopilot;
@@ -62,4 +57,4 @@ pub use profile::Profile;
 #[cfg(feature = "snapshot-store")]
 pub use store::InMemory;
 pub use store::{NodeTypes, Store};
-pub use typed::{Recorded, RecordedMachine, RecordedReader};
+pub use typed::{Recorded, RecordedReader};

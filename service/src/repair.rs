@@ -31,8 +31,6 @@ use crate::process::outcome::{Failure, Result};
 use crate::process::progress::Progress;
 use crate::store::{Identity, StoreOptions};
 
-#[doc(hidden)]
-pub use crate::store::envelope::backup_stream;
 pub use crate::store::inspection::{Inspection, Survivor};
 pub use backup::{BackupFile, BackupInfo};
 pub use survey::{Choice, Survey};

@@ -1,61 +1,31 @@
 //! The administration service, and helpers for the streaming calls of an application's own gRPC services.
 
 mod admin;
-mod admin_service;
+pub(crate) mod admin_service;
 mod any_raft;
 mod backup;
-mod concurrency;
+pub(crate) mod concurrency;
 mod control;
-mod disk_space;
-#[doc(hidden)]
-pub mod failures;
+pub(crate) mod disk_space;
+pub(crate) mod failures;
 mod health;
-#[doc(hidden)]
-pub mod history;
-mod intake;
-mod outcomes;
+pub(crate) mod history;
+pub(crate) mod intake;
+pub(crate) mod node_info;
+pub(crate) mod outcomes;
 pub mod outgoing;
-mod status;
+pub(crate) mod status;
 mod streams;
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Instant;
-
-use openconsensus_store_common::reserve::Reserve;
-
 pub(crate) use admin::{AdminCalls, LEADER_ONLY, NetworkStatus, RESTRICTED};
-#[doc(hidden)]
-pub use admin_service::AdminService;
+pub(crate) use admin_service::AdminService;
 pub(crate) use any_raft::{AnyRaft, ChangeErrorKind};
-#[doc(hidden)]
-pub use concurrency::ConcurrencyLimit;
-#[doc(hidden)]
-pub use disk_space::ensure_disk_space;
+pub(crate) use concurrency::ConcurrencyLimit;
+pub(crate) use disk_space::ensure_disk_space;
+pub(crate) use intake::Intake;
 pub use intake::RequestPermits;
-#[doc(hidden)]
-pub use intake::{Guarded, Intake};
-#[doc(hidden)]
-pub use outcomes::Outcomes;
-#[doc(hidden)]
-pub use status::DiskBytes;
+pub(crate) use node_info::NodeInfo;
+pub(crate) use outcomes::Outcomes;
+pub(crate) use status::DiskBytes;
 pub(crate) use status::Findings;
 pub use streams::serve_stream;
-
-/// The facts about a node that its status reports in addition to its metrics.
-#[derive(Clone, Debug)]
-#[doc(hidden)]
-pub struct NodeInfo {
-    /// The name of the cluster.
-    pub cluster: String,
-    /// The advertised address.
-    pub address: String,
-    /// The data directory.
-    pub data_dir: PathBuf,
-    /// The log's directory or file.
-    pub log: PathBuf,
-    /// The disk reserve.
-    pub reserve: Arc<Reserve>,
-    /// When the node started.
-    pub started: Instant,
-}

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use openconsensus::{Config, Tuning};
+use openconsensus::{Config, ConfigError, Tuning};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::process::logging;
-use crate::server::AnyRaft;
 
 /// The values of [`Config`] that are set most often.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -168,17 +167,21 @@ impl Settings {
     }
 
     /// The current values. One that is derived from others is empty.
-    pub(crate) fn values(&self, raft: &AnyRaft) -> BTreeMap<String, String> {
-        let _complete = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut values = texts(&fields(&ConfigArgs::of(&raft.config())));
+    pub(crate) fn values(&self, config: &Config) -> BTreeMap<String, String> {
+        let mut values = texts(&fields(&ConfigArgs::of(config)));
         values.insert(LOG.into(), logging::filter());
         values
     }
 
-    /// Applies `changes` to `raft`: all of them, or none if one is invalid. An error says what is allowed.
-    pub(crate) fn change(&self, raft: &AnyRaft, changes: BTreeMap<String, String>) -> Result<(), String> {
+    /// Applies `changes` to the current `config`: all of them, or none if one is invalid. An error says what is allowed.
+    pub(crate) fn change(
+        &self,
+        changes: BTreeMap<String, String>,
+        config: &dyn Fn() -> Config,
+        reconfigure: &dyn Fn(Config) -> Result<(), ConfigError>,
+    ) -> Result<(), String> {
         let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (current, names_value) = (raft.config(), changes.keys().any(|name| name != LOG));
+        let (current, names_value) = (config(), changes.keys().any(|name| name != LOG));
         let mut next = ConfigArgs::of(&current);
         let mut fields = fields(&next);
         let mut log = None;
@@ -211,7 +214,7 @@ impl Settings {
             // A value that the application has chosen is implied by no flag.
             let derives = self.is_from_flags && with_derived(current.clone()).tuning == current.tuning;
             let next = next.set_in(current);
-            raft.reconfigure(if derives { with_derived(next) } else { next })
+            reconfigure(if derives { with_derived(next) } else { next })
                 .map_err(|error| error.to_string())?;
         }
         log.into_iter().for_each(logging::change);

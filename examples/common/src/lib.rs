@@ -10,7 +10,8 @@ pub mod export;
 pub mod format;
 pub mod import;
 
-pub use openconsensus_service::metrics;
-pub use openconsensus_service::process::{
-    atomic_file, data_dir, logging, new_directory, outcome, program, progress, signals, stderr,
+pub use openconsensus_service::process::{outcome, progress};
+pub use openconsensus_service::unstable::metrics;
+pub use openconsensus_service::unstable::{
+    atomic_file, data_dir, logging, new_directory, program, signals, stderr,
 };

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use openconsensus::ClusterId;
 use openconsensus_service::Program;
-use openconsensus_service::client::{Admin, Connection, Plan, Safety, Stub, Target};
+use openconsensus_service::client::{Admin, Connection};
+use openconsensus_service::unstable::{ConnectionExt as _, Plan, Safety, Stub, Target};
 use tonic::Status;
 
 use crate::KvProgram;

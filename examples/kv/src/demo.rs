@@ -24,10 +24,10 @@ use std::sync::Arc;
 
 use cli_common::signals::unless_interrupted;
 use openconsensus_service::Program;
-use openconsensus_service::address::parse_port;
-use openconsensus_service::dashboard::Dashboard;
-use openconsensus_service::http::{Port, Telling};
-use openconsensus_service::process::data_dir::claim_empty;
+use openconsensus_service::unstable::address::parse_port;
+use openconsensus_service::unstable::dashboard::Dashboard;
+use openconsensus_service::unstable::data_dir::claim_empty;
+use openconsensus_service::unstable::http::{Port, Telling};
 use tempfile::TempDir;
 
 use crate::outcome::{Exit, Failure, Result, unless_closed};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use openconsensus_service::proto::FORWARD_KEY;
+use openconsensus_service::unstable::NodeHandleExt as _;
 use openconsensus_service::{NodeHandle, Service, Services, cli};
 use tokio::runtime::Runtime;
 

@@ -11,9 +11,10 @@ use openconsensus::{Freshness, Index, Raft};
 use openconsensus_memstore::kv::{self, Kv};
 use openconsensus_redb::kv::KvReader;
 use openconsensus_service::proto::in_session;
-use openconsensus_service::server::failures::{IntoFailure, not_ready, refused};
 use openconsensus_service::server::outgoing::{ResponseStream, only};
-use openconsensus_service::server::{AdminService, RequestPermits, serve_stream};
+use openconsensus_service::server::{RequestPermits, serve_stream};
+use openconsensus_service::unstable::AdminService;
+use openconsensus_service::unstable::failures::{IntoFailure, not_ready, refused};
 use openconsensus_store_common::reserve::Reserve;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cli_common::outcome::Failure;
 use hyper::StatusCode;
 use openconsensus::TokioRuntime;
-use openconsensus_service::http::{Latest, Pages, Reply, reply, text};
+use openconsensus_service::unstable::http::{Latest, Pages, Reply, reply, text};
 
 use crate::client::Client;
 use crate::grpc::Grpc;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cli_common::outcome::{Failure, Result};
 use openconsensus::PostcardCodec;
-use openconsensus_service::process::lease_promise;
+use openconsensus_service::unstable::lease_promise;
 use openconsensus_wal::{HostLog, Identity, WalOptions, inspect};
 
 use crate::Shard;

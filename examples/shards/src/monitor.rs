@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use openconsensus::export::HostExporter;
 use openconsensus::{AsyncRuntime, Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
 use openconsensus_network_grpc::Tls;
-use openconsensus_service::http::{Pages, Reply, reply, text};
+use openconsensus_service::unstable::http::{Pages, Reply, reply, text};
 use serde_json::json;
 
 use crate::Shard;

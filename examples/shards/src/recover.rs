@@ -12,7 +12,7 @@ use cli_common::outcome::{Exit, Failure, Result, write_line};
 use cli_common::progress::Progress;
 use cli_common::stderr;
 use openconsensus::{AppliedState, Groups, LogId, LogTime, TokioRuntime, recover_cluster};
-use openconsensus_service::address::parse_reachable;
+use openconsensus_service::unstable::address::parse_reachable;
 
 use crate::control::DeploymentId;
 use crate::data_dir;

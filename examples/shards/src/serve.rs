@@ -12,11 +12,11 @@ use openconsensus::{
     AsyncRuntime, Config, Host, HostOptions, NodeOptions, PostcardCodec, TokioRuntime, Tuning,
 };
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
-use openconsensus_service::address::parse_detour;
-use openconsensus_service::address::{has_any_port, parse_list, parse_port, parse_reachable};
 use openconsensus_service::cli::parse_seconds;
-use openconsensus_service::http::Port;
-use openconsensus_service::process::{lease_promise, open_files};
+use openconsensus_service::unstable::address::parse_detour;
+use openconsensus_service::unstable::address::{has_any_port, parse_list, parse_port, parse_reachable};
+use openconsensus_service::unstable::http::Port;
+use openconsensus_service::unstable::{lease_promise, open_files};
 
 use crate::Shard;
 use crate::dashboard::Dashboard;

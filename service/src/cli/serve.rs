@@ -153,7 +153,7 @@ pub struct ServeArgs<P: Service> {
     #[arg(long, help_heading = "TLS", requires = "tls_cert", conflicts_with_all = ["tls_optional", "tls_clients_administer"])]
     tls_require_admin: bool,
     #[command(flatten)]
-    autopilot: super::AutopilotArgs,
+    autopilot: super::autopilot::AutopilotArgs,
 }
 
 impl<P: Service> ServeArgs<P> {

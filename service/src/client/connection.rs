@@ -85,8 +85,7 @@ impl Connection {
     }
 
     /// Gives this client its own count of [unknown attempts](Self::unknown_attempts), starting at zero.
-    #[doc(hidden)]
-    pub fn with_own_count(self) -> Self {
+    pub(crate) fn with_own_count(self) -> Self {
         Self { unknown_attempts: Arc::default(), ..self }
     }
 
@@ -129,8 +128,7 @@ impl Connection {
     /// # Errors
     ///
     /// The connection failed, so nothing was sent.
-    #[doc(hidden)]
-    pub async fn stub(&self, address: &str, target: Target<'_>) -> Result<Stub, Status> {
+    pub(crate) async fn stub(&self, address: &str, target: Target<'_>) -> Result<Stub, Status> {
         let lease = self.connections.lease(address, Need::Connection, true);
         let timeout = if matches!(target, Target::Once(_)) {
             self.timeout()
@@ -143,27 +141,18 @@ impl Connection {
         Ok(InterceptedService::new(channel, metadata))
     }
 
-    /// Records `address` as the leader, after a response or a leader hint.
-    #[doc(hidden)]
-    pub fn remember_leader(&self, address: &str) {
-        self.connections.update(|router, _| router.follow(for_clients(address)));
-    }
-
     /// Records that `address` could not serve a request, so that the next call tries another node.
-    #[doc(hidden)]
-    pub fn avoid(&self, address: &str) {
+    pub(crate) fn avoid(&self, address: &str) {
         self.connections.update(|router, _| router.avoid(for_clients(address)));
     }
 
     /// Whether to reopen a stream that was opened at `since`, so that certificates are verified again.
-    #[doc(hidden)]
-    pub fn is_old(&self, since: Instant) -> bool {
+    pub(crate) fn is_old(&self, since: Instant) -> bool {
         self.connections.timing().link_age_max <= since.elapsed()
     }
 
     /// The plan for a call with the client's timeout.
-    #[doc(hidden)]
-    pub fn plan<'a>(&self, target: Target<'a>, safety: Safety) -> Plan<'a> {
+    pub(crate) fn plan<'a>(&self, target: Target<'a>, safety: Safety) -> Plan<'a> {
         Plan {
             target,
             safety,

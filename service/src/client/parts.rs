@@ -49,14 +49,13 @@ impl Part for BackupPart {
 }
 
 impl<P: Fallible + Default + Send + 'static> Parts<P> {
-    /// Waits for the first response. Call it within [`Connection::call`](super::Connection::call), which then retries a
+    /// Waits for the first response. Call it within `Connection::call`, which then retries a
     /// stream that starts with a failure.
     ///
     /// # Errors
     ///
     /// The status with which the stream ended.
-    #[doc(hidden)]
-    pub async fn begin(stream: Response<Streaming<P>>) -> Result<Response<Self>, Status> {
+    pub(crate) async fn begin(stream: Response<Streaming<P>>) -> Result<Response<Self>, Status> {
         Self::begin_boxed(stream.map(StreamExt::boxed)).await
     }
 

@@ -37,15 +37,15 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes that a restored or recovered cluster fences.
 #[derive(Debug)]
-pub struct Targets {
+pub(crate) struct Targets {
     path: PathBuf,
     /// The cluster id and address of each.
-    pub nodes: BTreeSet<(ClusterId, String)>,
+    pub(crate) nodes: BTreeSet<(ClusterId, String)>,
 }
 
 impl Targets {
     /// Reads the list of `data_dir`, which is empty if there is no file.
-    pub fn load(data_dir: &Path) -> Result<Self> {
+    pub(crate) fn load(data_dir: &Path) -> Result<Self> {
         let path = data_dir.join(TARGETS);
         let parse = |line: &str| {
             let (id, address) = line.split_once(char::is_whitespace)?;
@@ -62,7 +62,7 @@ impl Targets {
     }
 
     /// Saves the list in `data_dir`.
-    pub fn save_in(&self, data_dir: &Path) -> io::Result<()> {
+    pub(crate) fn save_in(&self, data_dir: &Path) -> io::Result<()> {
         let lines = self.nodes.iter().map(|(id, address)| format!("{} {address}\n", format_id(*id)));
         write(&data_dir.join(TARGETS), &lines.collect::<String>())
     }

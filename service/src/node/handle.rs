@@ -92,8 +92,7 @@ impl<P: Service> NodeHandle<P> {
     }
 
     /// The administration service.
-    #[doc(hidden)]
-    pub fn admin(&self) -> &Arc<AdminService<Types<P>>> {
+    pub(crate) fn admin(&self) -> &Arc<AdminService<Types<P>>> {
         &self.0.admin
     }
 

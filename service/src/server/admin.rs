@@ -307,9 +307,14 @@ impl AdminCalls {
     }
 
     async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
-        let changed = self.settings.change(&self.raft, request.changes);
+        let changed = self
+            .settings
+            .change(request.changes, &|| self.raft.config(), &|config| self.raft.reconfigure(config));
         let failure = changed.err().map(refused);
-        self.counted("config", proto::ConfigResponse { failure, values: self.settings.values(&self.raft) })
+        self.counted(
+            "config",
+            proto::ConfigResponse { failure, values: self.settings.values(&self.raft.config()) },
+        )
     }
 }
 

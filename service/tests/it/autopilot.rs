@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use openconsensus_harness::poll;
-use openconsensus_service::cli::AutopilotArgs;
+use openconsensus_service::unstable::cli::AutopilotArgs;
 use openconsensus_service::{Autopilot, Exit};
 
 use crate::common::{Cluster, INTERVAL, TIMEOUT, addresses, builder};

@@ -1,7 +1,8 @@
 //! Reads and writes.
 
 use openconsensus::Freshness;
-use openconsensus_service::client::{Part, Parts, Safety, Stub, Target};
+use openconsensus_service::client::{Part, Parts};
+use openconsensus_service::unstable::{ConnectionExt as _, Safety, Stub, Target, begin_parts};
 use std::num::NonZero;
 use tonic::Status;
 
@@ -188,7 +189,7 @@ impl Client {
         };
         self.call(self.plan(target, Safety::Read), |mut node| {
             let request = request.clone();
-            async move { Parts::begin(node.scan(request).await?).await }
+            async move { begin_parts(node.scan(request).await?).await }
         })
         .await
     }

@@ -3,7 +3,8 @@
 use std::marker::PhantomData;
 
 use futures::FutureExt;
-use openconsensus_service::client::{Connection, Feed, Page, Parts, Safety, Target};
+use openconsensus_service::client::{Connection, Parts};
+use openconsensus_service::unstable::{ConnectionExt as _, Feed, Page, Safety, Target, begin_parts};
 
 use super::{Client, ClientError};
 use crate::proto::{ChangedEntry, WatchAnswer, WatchRequest};
@@ -33,7 +34,7 @@ impl Client {
     async fn open_watch(self, request: WatchRequest) -> Result<Parts<WatchAnswer>, ClientError> {
         self.call(self.plan(Target::Any, Safety::Read), |mut node| {
             let request = request.clone();
-            async move { Parts::begin(node.watch(request).await?).await }
+            async move { begin_parts(node.watch(request).await?).await }
         })
         .await
     }

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use openconsensus_service::client::{Merger, Responses, Stub, WriteProtocol};
+use openconsensus_service::unstable::{Merger, Responses, Stub, WriteProtocol};
 use prost::Message;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use clap::Args;
-use openconsensus_service::cli::Position;
+use openconsensus_service::unstable::cli::Position;
 
 use super::scan::RangeArgs;
 use crate::cli::ClientArgs;

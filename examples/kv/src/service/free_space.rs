@@ -1,7 +1,7 @@
 //! Which commands a node accepts when its disk is nearly full.
 
 use openconsensus_memstore::kv::Command;
-use openconsensus_service::server::ensure_disk_space;
+use openconsensus_service::unstable::ensure_disk_space;
 use openconsensus_store_common::reserve::Reserve;
 
 use crate::proto::Failure;

@@ -4,12 +4,12 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use openconsensus_redb::kv::{KvReader, KvView};
-use openconsensus_service::server::ConcurrencyLimit;
+use openconsensus_service::unstable::ConcurrencyLimit;
 
 use crate::format::escape;
 use crate::proto::{ChecksumResponse, Failure, KeyValue, ScanPage, ScanRequest};
-use openconsensus_service::server::failures::{failed as ended, not_ready};
 use openconsensus_service::server::outgoing::{Outgoing, ResponseStream, Stopped, UNREAD_MAX};
+use openconsensus_service::unstable::failures::{failed as ended, not_ready};
 
 /// The approximate size of a page, in bytes of keys and values.
 const PAGE_BYTES: usize = 256 << 10;

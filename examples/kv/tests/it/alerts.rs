@@ -524,6 +524,6 @@ impl Cluster {
 #[test]
 fn rule_file_matches_generated_rules() {
     let file = include_str!("../../alerts.yml");
-    assert_eq!(file, openconsensus_service::alerts::rules(&kv::KvProgram::PROFILE));
+    assert_eq!(file, openconsensus_service::unstable::alerts::rules(&kv::KvProgram::PROFILE));
     assert_eq!(kv(&["alerts"]).ok(), file);
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use clap::Parser;
-use openconsensus_service::cli::{CertsArgs, certs};
+use openconsensus_service::unstable::cli::{CertsArgs, certs};
 
 use crate::host::{Host, SHARDS};
 

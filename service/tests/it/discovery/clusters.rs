@@ -12,8 +12,8 @@ use clap::Parser;
 use openconsensus::MembershipChange::Remove;
 use openconsensus_harness::poll;
 use openconsensus_network_grpc::Listener;
-use openconsensus_service::cli::{QueryArgs, query};
 use openconsensus_service::client::status::cluster_status;
+use openconsensus_service::unstable::cli::{QueryArgs, query};
 use openconsensus_service::{Admin, Client, ClientOptions, Exit, NodeBuilder};
 
 use super::pods::Pods;

@@ -10,12 +10,11 @@ use openconsensus::{
     Snapshot, snapshot_stream,
 };
 use openconsensus_redb::redb::TableDefinition;
-use openconsensus_service::repair::{
-    BackupFile, Inspection, OldNodes, Survey, Target, backup_stream, recover, restore,
-};
+use openconsensus_service::repair::{BackupFile, Inspection, OldNodes, Survey, Target, recover, restore};
 use openconsensus_service::store::{
     Fjall, Identity, OpenError, Opened, Queryable, Redb, StoreOptions, has_supplied_store,
 };
+use openconsensus_service::unstable::backup_stream;
 use openconsensus_service::{BoxError, Error, InMemory, Profile, Program, Store};
 use openconsensus_snapshot_store::{SnapshotStateMachine, StateReader};
 use openconsensus_wal::WalLog;

@@ -9,7 +9,8 @@ use openconsensus_service::proto::data::{
     COMMANDS_MAX, Command, Encoding, Payload, QueryRequest, QueryResponse, WriteRequest, WriteResponse,
 };
 use openconsensus_service::proto::failure::Kind;
-use openconsensus_service::{Application, BoxError, ClientError, Exit, InMemory, SubscribeError, cli};
+use openconsensus_service::unstable::cli;
+use openconsensus_service::{Application, BoxError, ClientError, Exit, InMemory, SubscribeError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

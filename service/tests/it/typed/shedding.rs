@@ -2,8 +2,8 @@
 
 use futures::{FutureExt, StreamExt};
 use openconsensus_service::Admin;
-use openconsensus_service::client::{Merger, Responses, Stub, WriteProtocol};
 use openconsensus_service::proto::{Failure, Fallible, Session};
+use openconsensus_service::unstable::{Merger, Responses, Stub, WriteProtocol};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;

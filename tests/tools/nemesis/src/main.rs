@@ -167,7 +167,7 @@ fn campaign(args: &Args) -> Result<String, String> {
     let temporary =
         tempfile::Builder::new().prefix("nemesis-").tempdir().map_err(|error| error.to_string())?;
     let folder = args.folder.clone().unwrap_or_else(|| temporary.path().to_owned());
-    openconsensus_service::process::data_dir::claim_empty(&folder).map_err(|error| error.to_string())?;
+    openconsensus_service::unstable::data_dir::claim_empty(&folder).map_err(|error| error.to_string())?;
     let campaign = Campaign {
         against: args.against,
         program: node_program(args.against, &program)?,
