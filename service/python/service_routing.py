@@ -53,7 +53,8 @@ FINAL_CODES = {
     grpc.StatusCode.PERMISSION_DENIED,
     grpc.StatusCode.INVALID_ARGUMENT,
 }
-# gRPC has no code for a failed TLS handshake. A match only spares the retries: it never decides whether a write had an effect.
+# gRPC has no code for a failed TLS handshake. A match only spares the retries:
+# it never decides whether a write had an effect.
 HANDSHAKE_FAILURE = re.compile("certificate|peer name|verification", re.IGNORECASE)
 
 Result = TypeVar("Result")
