@@ -11,7 +11,7 @@ use openconsensus_network_grpc::Services;
 
 use super::leader::LeaderTask;
 use super::plan::{Origin, Plan};
-use super::{Leader, Node, NodeHandle, Service, start};
+use super::{Leader, Node, NodeHandle, Service, pin, start};
 use crate::address::NodeList;
 use crate::process::outcome::{Failure, Result};
 use crate::settings::{ConfigArgs, Settings};
@@ -272,6 +272,7 @@ impl<P: Service> NodeBuilder<P> {
     /// [required cluster](Self::require_cluster_id). Or it was restored or recovered, and another cluster serves where the
     /// new one would take its place.
     pub async fn start(&self) -> Result<Node<P>> {
+        pin::log(&self.plan);
         start::start(self).await
     }
 

@@ -24,7 +24,7 @@ use super::readiness::Health;
 use super::usage::Usage;
 use super::{
     Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, alone, compare, disk_full,
-    fencing, initialize, leader, moved, pin, priorities, retired, stores, witness, zone,
+    fencing, initialize, leader, moved, priorities, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
@@ -35,7 +35,6 @@ use crate::{NodeTypes, Store, proto};
 
 pub(super) async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
     let plan = &builder.plan;
-    pin::log(plan);
     let advertise = plan.check(|dir| witness::has_stores(&*builder.store, plan.is_witness, dir))?;
     let limits = Limits::new(plan)?;
     let targets = check_markers(plan).and_then(|()| fencing::Targets::load(&plan.data_dir))?;
