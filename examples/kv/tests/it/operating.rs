@@ -1,7 +1,8 @@
 //! The runbook: its commands do what it says, and its messages are those of the programs.
 //!
 //! A block marked `console` has commands, which begin with `$ `, and what they print. `…` stands for anything there, and one
-//! space for any white space. Each section of the runbook begins with the cluster that the first one has started.
+//! space for any white space. Each section of the runbook begins with the cluster that the first one has started, with
+//! pinned nodes and a pinned shell.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,19 +10,17 @@ use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use tempfile::TempDir;
 
 use crate::nodes::{Cluster, Node, free_address, until};
 
-const RUNBOOK: &str = include_str!("../../../../openconsensus/guide/operating.md");
-/// The pages with `console` blocks or tables of messages.
-const PAGES: [&str; 4] = [
-    RUNBOOK,
-    include_str!("../../../../openconsensus/guide/service_membership.md"),
-    include_str!("../../../../openconsensus/guide/service_recovery.md"),
-    include_str!("../../../../openconsensus/guide/tls.md"),
-];
+/// The pages with `console` blocks or tables of messages. The first is the runbook.
+static PAGES: LazyLock<[String; 4]> = LazyLock::new(|| {
+    let read = |name| fs::read_to_string(format!("../../openconsensus/guide/{name}.md")).unwrap();
+    ["operating", "service_membership", "service_recovery", "tls"].map(read)
+});
 
 /// The heading and text of each section that has commands.
 fn sections() -> Vec<(&'static str, &'static str)> {
@@ -95,10 +94,26 @@ impl Machines {
             names.push((page.into(), path(here)));
         }
         let mut machines = Self { nodes: BTreeMap::new(), names, variables: BTreeMap::new(), folder };
-        let (introduction, _) = RUNBOOK.split_once("\n## ").unwrap();
+        let (introduction, _) = PAGES[0].split_once("\n## ").unwrap();
         for line in introduction.lines().filter_map(|line| line.strip_prefix("export ")) {
             machines.export(&machines.here(line));
         }
+        machines
+    }
+
+    /// The cluster of the first section, after the restart with which the pin takes effect.
+    fn pinned() -> Self {
+        let mut machines = Self::new();
+        machines.run(FIRST);
+        assert_eq!(machines.variables["KV_CLUSTER_ID"], machines.variables["KV_REQUIRE_CLUSTER_ID"]);
+        (1..=3).for_each(|id| machines.node(id).kill());
+        for id in 1..=3 {
+            machines.serve(&format!("--listen node{id}:7001 --data-dir /var/lib/kv/{id}"));
+        }
+        until("pinned nodes", || {
+            let printed = machines.shell("kv put greeting hello && kv status");
+            if printed.contains("pinned to it: all nodes") { Ok(()) } else { Err(printed) }
+        });
         machines
     }
 
@@ -223,8 +238,7 @@ macro_rules! sections {
         $(#[test]
         #[ignore = "needs some seconds and, for a full disk, permission to mount"]
         fn $test() {
-            let mut machines = Machines::new();
-            machines.run(FIRST);
+            let mut machines = Machines::pinned();
             $(let $prepared = &mut machines; $prepare)?
             machines.run($heading);
         })*
@@ -263,7 +277,7 @@ sections! {
         (1..=3).for_each(|id| machines.lose(id));
         machines.node(1).mount_small_disk(160);
         machines.export(&machines.here("KV_PEERS=node1:7001"));
-        machines.variables.remove("KV_REQUIRE_CLUSTER_ID");
+        machines.variables.retain(|name, _| !name.ends_with("CLUSTER_ID"));
         machines.serve("--listen node1:7001 --data-dir /var/lib/kv/1 --disk-reserve-bytes 41943040");
         let value = "x".repeat(1 << 18);
         fs::write(machines.here("/backup/values"), format!("key\t{value}\n").repeat(16)).unwrap();
@@ -307,6 +321,7 @@ fn restore_and_recover_take_another_clusters_data_only_if_it_is_named() {
     machines.run("Back up");
     (1..=3).for_each(|id| machines.node(id).kill());
     let source = machines.variables.remove("KV_REQUIRE_CLUSTER_ID").unwrap();
+    assert_eq!(machines.variables.remove("KV_CLUSTER_ID"), Some(source.clone()));
     let new = machines.here("/var/lib/kv/new");
     for command in ["kv restore /backup/monday", "kv recover /var/lib/kv/1 --yes"] {
         let command = machines.here(&format!("{command} --address node1:7001 --data-dir /var/lib/kv/new"));
