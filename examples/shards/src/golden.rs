@@ -37,6 +37,11 @@ impl Golden {
         assert_eq!(next.err(), Some(postcard::Error::SerdeDeCustom), "{name} has a variant without a sample");
     }
 
+    /// Takes the lines from the one called `name` on.
+    fn split_off(&mut self, name: &str) -> Self {
+        Self(self.0.split_off(self.0.find(name).unwrap()))
+    }
+
     fn assert_matches(&self, name: &str) {
         let file = format!("{}/tests/golden/{name}-{FORMAT_NOW}.txt", env!("CARGO_MANIFEST_DIR"));
         let golden = std::fs::read_to_string(&file).unwrap_or_default();

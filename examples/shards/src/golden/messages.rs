@@ -8,7 +8,7 @@ use crate::Shard;
 use crate::command::{Answer, Command, Refused};
 use crate::directory::{self, Directory, HostInfo, Placed};
 use crate::order::Order;
-use crate::protocol::{Failure, Map, Reply, Report, Request, Wish};
+use crate::protocol::{Failure, Invalid, Map, Reply, Report, Request, Wish};
 use crate::region::Region;
 use crate::scheduler::Condition;
 use crate::store::{Contents, Replica, Row};
@@ -210,6 +210,7 @@ fn errors_keep_their_bytes() {
         Failure::Locked(locked()),
         Failure::Unknown,
         Failure::Unavailable("reason".into()),
+        Failure::Invalid(Invalid::TooOldToCommit),
     ];
     let refused = [
         Refused::Transaction(Refusal::GivenUp),
@@ -228,6 +229,10 @@ fn errors_keep_their_bytes() {
     ];
     let mut golden = Golden::default();
     golden.variants("Failure", &failures);
+    // It is only sent, so it needed no new format of the store.
+    let mut added = golden.split_off("Failure::Invalid");
+    added.variants("Invalid", &[Invalid::TooOldToCommit, Invalid::Other("reason".into())]);
+    added.assert_matches("invalid");
     golden.variants("Refused", &refused);
     golden.variants("Refusal", &refusals);
     golden.assert_matches("errors");
