@@ -62,7 +62,7 @@ pub enum SubscribeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Gap {
-    /// Each reachable endpoint has evicted the next commands, or has restarted or installed a snapshot since.
+    /// Each reachable endpoint has evicted the next commands, or has crashed or installed a snapshot since.
     #[error("the commands after index {after} are no longer retained, only those after {oldest}")]
     #[non_exhaustive]
     NotRetained {
