@@ -101,7 +101,8 @@ gate_liveness() { # The long simulations of survivors, bursts, overload and slow
 }
 
 gate_scorecard_full() { # The scorecard's further cells, and all cells with all seeds.
-  cargo run --release -p openconsensus-scorecard -- check --full
+  step cargo run --release -p openconsensus-scorecard -- check --full
+  step cargo test --workspace --bin scorecard
 }
 
 gate_slow_targets() { # Mixed builds, nodes on the snapshot store, and all unit and power loss tests.

@@ -48,6 +48,8 @@ pub(crate) enum Layer {
     Discovery,
     /// The service's autopilot, and its recovery with witnesses.
     Placement,
+    /// A few cells of the scorecard, with both judges.
+    Scorecard,
 }
 
 impl fmt::Display for Layer {
@@ -68,6 +70,7 @@ impl fmt::Display for Layer {
             Self::Grpc => "grpc",
             Self::Discovery => "discovery",
             Self::Placement => "placement",
+            Self::Scorecard => "scorecard",
         })
     }
 }
@@ -128,6 +131,7 @@ impl Layer {
                 ("openconsensus-snapshot-store", "--test=snapshot_store", "conformance::"),
             ],
             Self::Grpc => &[("openconsensus-network-grpc", "--tests", "")],
+            Self::Scorecard => &[("openconsensus-scorecard", "--bin=scorecard", "")],
             Self::Discovery => DISCOVERY,
             Self::Placement => &[
                 ("openconsensus-service", "--test=it", "autopilot::"),

@@ -1,4 +1,4 @@
-//! A committed list of the figures that a judge lets pass.
+//! A committed list of the figures for which a judge has another limit.
 
 use std::path::Path;
 
@@ -8,24 +8,30 @@ use crate::cell::{Cell, parse};
 use crate::figures::Figure;
 use crate::table::read_lines;
 
-/// Patterns of cells, each with a figure.
-pub(crate) struct Exceptions(Vec<(String, Figure)>);
+pub(crate) struct Exceptions(Vec<Exception>);
+
+struct Exception {
+    pattern: String,
+    figure: Figure,
+    bound: u64,
+}
 
 impl Exceptions {
-    /// Each line has a pattern, a figure, and the reason.
+    /// Each line has a pattern of cells, a figure, its worst acceptable value, and the reason.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let exception = |line: &String| {
-            let mut words = line.split_whitespace();
-            let (pattern, figure) =
-                words.next().zip(words.next()).context("a line needs a pattern and a figure")?;
-            Ok((pattern.to_owned(), parse(figure)?))
+            let words = Vec::from_iter(line.split_whitespace());
+            let [pattern, figure, bound, _reason, ..] = words[..] else {
+                anyhow::bail!("{}: needs a pattern, a figure, a bound and a reason: {line}", path.display());
+            };
+            let bound = bound.parse().with_context(|| format!("{}: {bound} is no bound", path.display()))?;
+            Ok(Exception { pattern: pattern.to_owned(), figure: parse(figure)?, bound })
         };
         read_lines(path)?.iter().map(exception).collect::<anyhow::Result<_>>().map(Self)
     }
 
-    /// The figures of `cell` that have no exception.
-    pub(crate) fn judged(&self, cell: &Cell) -> impl Iterator<Item = Figure> {
-        Figure::all()
-            .filter(|figure| !self.0.iter().any(|(pattern, it)| it == figure && cell.matches(pattern)))
+    /// The worst acceptable value of a figure, if it has an exception.
+    pub(crate) fn bound(&self, cell: &Cell, figure: Figure) -> Option<u64> {
+        self.0.iter().find(|it| it.figure == figure && cell.matches(&it.pattern)).map(|it| it.bound)
     }
 }

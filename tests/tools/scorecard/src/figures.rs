@@ -8,13 +8,13 @@ use clap::ValueEnum;
 /// One number of a cell. Less is better, except for the throughput.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Figure {
-    /// The longest time for which a group had open writes and acknowledged none.
+    /// The longest time for which a group had open calls and acknowledged none. The calls are writes, unless a cause says otherwise.
     Gap,
-    /// The 90th percentile of the time that a write took, with its retries.
+    /// The 90th percentile of the time that a call took, with its retries.
     Wait,
-    /// Acknowledged writes per second.
+    /// Acknowledged calls per second.
     Throughput,
-    /// Writes that were rejected for good, timed out, or have an unknown outcome.
+    /// Calls that were rejected for good, timed out, or have an unknown outcome.
     Failed,
     /// Changes of leader.
     Leaders,
@@ -64,6 +64,24 @@ pub(crate) struct Outcome {
     pub figures: Figures,
     /// The names of the faults and errors.
     pub notes: BTreeSet<String>,
+    /// The operation failed, or ran out of time.
+    pub is_unfinished: bool,
+}
+
+/// The quartiles of a figure over the seeds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Spread {
+    pub low: u64,
+    pub median: u64,
+    pub high: u64,
+}
+
+impl Spread {
+    pub(crate) fn of(outcomes: &[Outcome], figure: Figure) -> Self {
+        let values = sorted(outcomes, figure);
+        let (quarter, last) = (values.len() / 4, values.len() - 1);
+        Self { low: values[quarter], median: values[last / 2], high: values[last - quarter] }
+    }
 }
 
 /// The values of a figure in these outcomes, in ascending order.

@@ -2,9 +2,12 @@
 
 use crate::cell::Cell;
 use crate::figures::{Figure, Figures};
-use crate::operation::{DOWNTIME, MAINTENANCE, Operation, PARTITION};
+use crate::operation::{
+    DEAD_TIME, DOWNTIME, LONG_DOWNTIME, MAINTENANCE, Operation, PARTITION, RESTARTS, STABLE_TIME,
+};
 use crate::surroundings::{
-    CLIENTS, COSTLY_PERIOD, Load, MIGRATION, PATIENCE, SECOND, SLOW_CALL, Sickness, Surroundings,
+    BACKUP_PERIOD, CLIENTS, COSTLY_PERIOD, Load, MIGRATION, PATIENCE, SECOND, SLOW_CALL, Sickness,
+    Surroundings,
 };
 
 /// The default minimum and maximum election timeouts. A planned operation waits for no timer, so it gets the minimum.
@@ -19,6 +22,8 @@ const SNAPSHOT_STALL: u64 = 300 * SECOND;
 const SLOWNESS_RECOVERY: u64 = 10 * STALL + STALL_RECOVERY;
 /// No node can tell whether a voter has stopped crashing, so that voter may get one try in this time.
 const RETRY: u64 = 30 * SECOND;
+/// The pause of autopilot after the leader has rejected a change.
+const RETRY_CHANGE: u64 = 2 * SECOND;
 /// The round trips and fsyncs of a transfer: drain, catch up, notify, vote, commit the first entry, and write.
 const FEW: u64 = 6;
 /// The share of the capacity that a saturating or excessive load must get.
@@ -50,7 +55,8 @@ struct Needs {
 pub(crate) fn ideal(cell: &Cell) -> Figures {
     let it = cell.surroundings();
     let needs = needs(cell.operation, &it);
-    let has_errors = 0 < it.costs.failing_calls_percent || cell.operation == Operation::FailingCalls;
+    let has_errors = 0 < it.costs.failing_calls_percent + it.costs.lost_responses_percent
+        || cell.operation == Operation::FailingCalls;
     // A failed call is noticed and repeated within an election timeout, and so is its repetition.
     let retries = if has_errors || it.costs.call_bytes_max.is_some() { 2 * ELECTION } else { 0 };
     let write = write_time(&it) + sick_call(cell.operation, &it);
@@ -60,8 +66,11 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
         // The manual admits a second or two of work, and a short queue.
         Load::Excessive => PATIENCE / 10,
     };
-    // `current_snapshot` borrows the state machine, so `apply` waits for it.
-    let blocked = it.costs.open
+    // `current_snapshot` borrows the state machine, so `apply` waits for it. Only for a peer would a successor make the same call.
+    let open = if cell.operation == Operation::Backup { 0 } else { it.costs.open };
+    // A write may meet the pauses of an old and a new leader.
+    let blocked = open
+        + it.costs.pauses.map_or(0, |pauses| pauses.length * (1 + needs.leader_changes))
         + match it.sickness {
             Some((Sickness::Migrating, _)) => MIGRATION,
             Some((Sickness::CostlyCommands, _)) => 3 * MIGRATION / 2,
@@ -70,6 +79,8 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
     let gap = 2 * ELECTION + needs.outage + retries + FEW * write + 2 * it.costs.connect + queue + blocked;
     let snapshots = if it.is_purged { needs.joins } else { 0 };
     let failed_builds = if matches!(it.sickness, Some((Sickness::FailingBuild, _))) { 2 } else { 0 };
+    let regular_backups = if it.has_backups { it.watch.div_ceil(BACKUP_PERIOD) } else { 0 };
+    let backups = regular_backups + u64::from(cell.operation == Operation::Backup);
     let failed = match it.load {
         Load::Paced { period } => needs.leader_losses * (2 + (2 * write + needs.outage) / period),
         Load::Saturating => needs.leader_losses * CLIENTS,
@@ -86,8 +97,7 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
     }
     ideal[Figure::Failed] = failed;
     ideal[Figure::Leaders] = it.groups * needs.leader_changes;
-    ideal[Figure::Builds] =
-        it.groups * (snapshots + failed_builds + u64::from(cell.operation == Operation::Backup));
+    ideal[Figure::Builds] = it.groups * (snapshots + failed_builds + backups);
     ideal[Figure::Snapshots] = it.groups * snapshots;
     ideal[Figure::Log] = LOG_ENTRIES + backlog(cell.operation, &it, needs);
     // Slow cannot be told from hung, so the manual promises to name a call that lasts this long.
@@ -105,18 +115,30 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
     let leader_restart = Needs { leader_changes: 1, leader_losses: 1, ..restart };
     // One timeout to notice, and two for split votes.
     let crash = Needs { outage: 3 * ELECTION_MAX, ..leader_restart };
+    // A witness may win, and then transfers leadership.
+    let witnesses = u64::from(it.witness.is_some());
     let take_over = Needs { restarts: 1, leader_changes: 1, decision: STALL_RECOVERY, ..none };
     // If node 1 is preferred, leadership returns to it, or goes on to the node that replaces it.
     let returning = |needs: Needs| Needs { leader_changes: 1 + u64::from(0 < it.priority(1)), ..needs };
     let tries = it.watch.div_ceil(RETRY);
     match operation {
+        Operation::Backup if STALL < it.costs.open => {
+            Needs { leader_changes: 1, leader_losses: 1, outage: STALL_RECOVERY, ..none }
+        }
         Operation::Nothing | Operation::Backup | Operation::FailingCalls => none,
+        Operation::RestartOften => Needs { restarts: RESTARTS, absence: RESTARTS * LONG_DOWNTIME, ..none },
+        Operation::AutopilotReplaces => {
+            Needs { joins: 1, decision: DEAD_TIME.max(STABLE_TIME) + RETRY_CHANGE, ..none }
+        }
+        Operation::AutopilotGrows => Needs { joins: 2, decision: STABLE_TIME + RETRY_CHANGE, ..none },
         Operation::RestartFollower => restart,
         Operation::RestartLeader => returning(leader_restart),
         Operation::RollingRestart => {
             returning(Needs { restarts: 3, absence: 3 * DOWNTIME, ..leader_restart })
         }
-        Operation::CrashLeader => returning(crash),
+        Operation::CrashLeader => {
+            Needs { leader_changes: returning(crash).leader_changes + witnesses, ..crash }
+        }
         Operation::AddVoter | Operation::ReplaceFollower => Needs { joins: 1, ..sickness_needs(it) },
         Operation::ReplaceLeader => returning(Needs { joins: 1, ..none }),
         Operation::NewMachines => returning(Needs { joins: 3, ..none }),
@@ -154,7 +176,9 @@ fn sickness_needs(it: &Surroundings) -> Needs {
         return Needs { leader_changes: commands, leader_losses: commands, outage: STALL, ..moves };
     }
     match it.sickness.filter(|_| !it.is_sick(2)) {
-        None | Some((Sickness::Migrating | Sickness::CostlyCommands, _)) => Needs::default(),
+        None | Some((Sickness::Migrating | Sickness::CostlyCommands | Sickness::PausingApply, _)) => {
+            Needs::default()
+        }
         // The manual also gives an append a second for each MiB, and lets a leader that commits slowly stay for a while.
         Some((Sickness::CongestedUplink, _)) => {
             Needs { leader_losses: 1, outage: SLOWNESS_RECOVERY, ..moves }

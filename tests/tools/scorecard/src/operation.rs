@@ -10,6 +10,13 @@ pub(crate) const DOWNTIME: u64 = SECOND;
 pub(crate) const PARTITION: u64 = 20 * SECOND;
 /// How long a follower is down for maintenance.
 pub(crate) const MAINTENANCE: u64 = 20 * MINUTE;
+/// How often a follower restarts in [`Operation::RestartOften`], for how long it is down, and for how long it then runs.
+pub(crate) const RESTARTS: u64 = 8;
+pub(crate) const LONG_DOWNTIME: u64 = 1500;
+pub(crate) const UPTIME: u64 = 3 * SECOND;
+/// After what time autopilot takes a voter for dead, and a learner for stable. The former is short, to save CPU time.
+pub(crate) const DEAD_TIME: u64 = 5 * SECOND;
+pub(crate) const STABLE_TIME: u64 = 10 * SECOND;
 /// How long, and how many of the calls fail in [`Operation::FailingCalls`].
 pub(crate) const FAILING_CALLS: u64 = 40 * SECOND;
 pub(crate) const FAILING_CALLS_PERCENT: u64 = 5;
@@ -30,6 +37,12 @@ pub(crate) enum Operation {
     Transfer,
     Partition,
     Backup,
+    /// A follower of two groups restarts several times.
+    RestartOften,
+    /// A standby joins, and a follower dies. It ends when autopilot has replaced that follower.
+    AutopilotReplaces,
+    /// Two standbys join. It ends when autopilot has promoted both.
+    AutopilotGrows,
     /// A follower is down for [`MAINTENANCE`].
     Maintenance,
     /// A follower returns after it has missed so many small commands that the others have compacted their logs.
@@ -89,8 +102,12 @@ impl Operation {
             | Self::Transfer
             | Self::Partition
             | Self::Backup
+            | Self::AutopilotReplaces
+            | Self::AutopilotGrows
             | Self::MissBytes
             | Self::FailingCalls => {}
+            // A host keeps fewer entries in memory, so its leaders read the log.
+            Self::RestartOften => (it.groups, it.history) = (2, 200),
             // A snapshot must not be the cheaper way.
             Self::MissEntries => (it.costs.build, it.costs.stream) = (10 * SECOND, 5 * SECOND),
             Self::Maintenance => it.load = Load::Paced { period: SECOND },

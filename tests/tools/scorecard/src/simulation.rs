@@ -99,6 +99,9 @@ async fn measure(cell: &Cell) -> Outcome {
     if let Some((sickness, nodes)) = it.sickness {
         nodes.iter().for_each(|id| world::machine(*id, |machine| machine.sickness = Some(sickness)));
     }
+    if it.has_backups {
+        tokio::spawn(steps::keep_backing_up());
+    }
     let result = steps::perform_within(cell.operation, limit).await;
     tracing::info!(?result, "the operation ends");
     if it.sickness.is_none() && steps::ends_with_preferred_leader(cell.operation) {

@@ -15,6 +15,11 @@ pub(crate) const SLOW_CALL: u64 = 700;
 pub(crate) const MIGRATION: u64 = 8 * SECOND;
 pub(crate) const CONGESTED_BYTES_PER_MS: u64 = 4;
 pub(crate) const COSTLY_PERIOD: u64 = 200;
+/// The pauses of a state machine on a healthy machine, as for a checkpoint, and on a sick one.
+pub(crate) const CHECKPOINTS: Pauses = Pauses { length: 500, period: 5 * SECOND };
+pub(crate) const SICK_PAUSES: Pauses = Pauses { length: SECOND, period: 3 * SECOND };
+/// The time between the end of one regular backup and the start of the next.
+pub(crate) const BACKUP_PERIOD: u64 = 2 * SECOND;
 
 /// One way in which the surroundings differ from the plain ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -55,6 +60,31 @@ pub(crate) enum Cause {
     AllLinksLoseEntries,
     CostlyCommands,
     Sparse,
+    PausingApply,
+    ItsApplyPauses,
+    LostResponses,
+    Backups,
+    LongOpen,
+    Witness,
+    ClosingReader,
+    Reads,
+    Sessions,
+}
+
+/// The call that the clients time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Call {
+    Write,
+    SessionWrite,
+    /// A linearizable read. Other clients write meanwhile.
+    Read,
+}
+
+/// A state machine applies nothing for `length` in each `period`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pauses {
+    pub length: u64,
+    pub period: u64,
 }
 
 /// How the clients write.
@@ -84,6 +114,8 @@ pub(crate) enum Sickness {
     CongestedUplink,
     /// One entry in [`COSTLY_PERIOD`] takes between a half and one and a half times as long as a migration.
     CostlyCommands,
+    /// Its state machine has [`SICK_PAUSES`].
+    PausingApply,
 }
 
 /// What the calls into the stores and the transport cost.
@@ -103,6 +135,12 @@ pub(crate) struct Costs {
     /// The first read of each clone of a log reader.
     pub connect: u64,
     pub failing_calls_percent: u64,
+    /// The calls that fail after the peer has handled them.
+    pub lost_responses_percent: u64,
+    /// Each state machine has them, at its own times.
+    pub pauses: Option<Pauses>,
+    /// The log's database closes a reader's connection after this time without a read.
+    pub reader_idle_max: Option<u64>,
     /// The transport rejects larger requests, without saying why.
     pub call_bytes_max: Option<u64>,
 }
@@ -119,6 +157,7 @@ impl Costs {
 pub(crate) struct Surroundings {
     pub costs: Costs,
     pub load: Load,
+    pub call: Call,
     pub command_bytes: u64,
     /// The commands that each group has committed before.
     pub history: u64,
@@ -132,6 +171,9 @@ pub(crate) struct Surroundings {
     pub voters: u64,
     /// With more than one, each machine runs a `Host`.
     pub groups: u64,
+    pub witness: Option<u64>,
+    /// A job keeps taking backups from node 1.
+    pub has_backups: bool,
     /// The voter that has paused its elections.
     pub paused: Option<u64>,
     /// The election priorities of the first nodes. The others have 0.
@@ -149,6 +191,7 @@ impl Default for Surroundings {
         Self {
             costs: Costs { round_trip: 2, fsync: 1, uplink_bytes_per_ms: 125_000, ..Costs::default() },
             load: Load::Paced { period: 50 },
+            call: Call::Write,
             command_bytes: KIB,
             history: 2000,
             is_purged: false,
@@ -157,6 +200,8 @@ impl Default for Surroundings {
             is_forwarded: false,
             voters: 3,
             groups: 1,
+            witness: None,
+            has_backups: false,
             paused: None,
             priorities: &[],
             sickness: None,
@@ -211,6 +256,20 @@ impl Surroundings {
             Cause::AllLinksLoseEntries => self.sickness = Some((Sickness::LosesEntries, &[1, 2, 3])),
             Cause::CostlyCommands => self.sickness = Some((Sickness::CostlyCommands, &[1, 2, 3])),
             Cause::Sparse => self.load = Load::Paced { period: 5 * SECOND },
+            Cause::PausingApply => {
+                (self.costs.pauses, self.watch) = (Some(CHECKPOINTS), self.watch.max(2 * CHECKPOINTS.period));
+            }
+            Cause::ItsApplyPauses => self.sickness = Some((Sickness::PausingApply, &[1])),
+            Cause::LostResponses => self.costs.lost_responses_percent = 2,
+            Cause::Backups => {
+                (self.has_backups, self.costs.build, self.costs.stream) = (true, SECOND, SECOND)
+            }
+            Cause::LongOpen => (self.costs.open, self.watch) = (25 * SECOND, 35 * SECOND),
+            Cause::Witness => self.witness = Some(3),
+            Cause::ClosingReader => self.costs.reader_idle_max = Some(2 * SECOND),
+            // No multiple of the heartbeat interval, so that the reads meet each phase of it.
+            Cause::Reads => (self.call, self.load) = (Call::Read, Load::Paced { period: 37 }),
+            Cause::Sessions => self.call = Call::SessionWrite,
         }
     }
 

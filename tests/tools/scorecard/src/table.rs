@@ -1,4 +1,4 @@
-//! The text of a table: a line for each cell, with the spread of each figure over the seeds.
+//! The text of a table: a line for each cell, with the number of seeds and each figure's quartiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -8,30 +8,29 @@ use std::path::Path;
 use anyhow::Context;
 
 use crate::cell::{Cell, name};
-use crate::figures::{Figure, Figures, Outcome, sorted};
+use crate::figures::{Figure, Figures, Outcome, Spread};
 
 /// The columns have fixed widths, so that a change touches only its own line.
 pub(crate) const NAME_WIDTH: usize = 42;
 const FIGURE_WIDTH: usize = 10;
 
-/// The least and the greatest value of a figure.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Spread {
-    pub min: u64,
-    pub max: u64,
+/// What a table has of one cell.
+pub(crate) struct Row {
+    pub seeds: u64,
+    pub spreads: Figures<Spread>,
 }
 
-/// The spreads of each cell, by its name.
-pub(crate) type Table = BTreeMap<String, Figures<Spread>>;
+/// The rows by the names of their cells.
+pub(crate) type Table = BTreeMap<String, Row>;
 
 pub(crate) fn render(cells: &[Cell], outcomes: &[Vec<Outcome>]) -> String {
-    let mut text = line("# cell", |figure| name(&figure), "notes");
+    let mut text = line("# cell", "seeds", |figure| name(&figure), "notes");
     for (cell, outcomes) in cells.iter().zip(outcomes) {
-        let spread = |figure| match sorted(outcomes, figure)[..] {
-            [min, .., max] if min < max => format!("{min}..{max}"),
-            ref values => values[0].to_string(),
+        let spread = |figure| match Spread::of(outcomes, figure) {
+            Spread { low, median, high } if low < high => format!("{low}..{median}..{high}"),
+            Spread { median, .. } => median.to_string(),
         };
-        text += &line(&cell.to_string(), spread, &notes(outcomes));
+        text += &line(&cell.to_string(), &outcomes.len().to_string(), spread, &notes(outcomes));
     }
     text
 }
@@ -53,22 +52,25 @@ pub(crate) fn read_lines(path: &Path) -> anyhow::Result<Vec<String>> {
     Ok(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(String::from).collect())
 }
 
-fn line(cell: &str, column: impl Fn(Figure) -> String, notes: &str) -> String {
-    let mut line = format!("{cell:NAME_WIDTH$}");
+fn line(cell: &str, seeds: &str, column: impl Fn(Figure) -> String, notes: &str) -> String {
+    let mut line = format!("{cell:NAME_WIDTH$} {seeds:>5}");
     for figure in Figure::all() {
         write!(line, " {:>FIGURE_WIDTH$}", column(figure)).expect("a string accepts every write");
     }
     format!("{line}  {notes}").trim_end().to_owned() + "\n"
 }
 
-fn parse_line(line: &str) -> Option<(String, Figures<Spread>)> {
+fn parse_line(line: &str) -> Option<(String, Row)> {
     let mut words = line.split_whitespace();
-    let cell = words.next()?.to_owned();
+    let (cell, seeds) = (words.next()?.to_owned(), words.next()?.parse().ok()?);
     let mut spreads = Figures::default();
     for figure in Figure::all() {
-        let word = words.next()?;
-        let (min, max) = word.split_once("..").unwrap_or((word, word));
-        spreads[figure] = Spread { min: min.parse().ok()?, max: max.parse().ok()? };
+        let values: Option<Vec<u64>> = words.next()?.split("..").map(|value| value.parse().ok()).collect();
+        spreads[figure] = match values?[..] {
+            [median] => Spread { low: median, median, high: median },
+            [low, median, high] => Spread { low, median, high },
+            _ => return None,
+        };
     }
-    Some((cell, spreads))
+    Some((cell, Row { seeds, spreads }))
 }

@@ -4,7 +4,7 @@ use crate::cell::{Cell, name};
 use crate::exceptions::Exceptions;
 use crate::figures::{Figure, Outcome, sorted};
 use crate::ideal::ideal;
-use crate::release::{Release, SEEDS};
+use crate::release::{self, Release};
 use crate::simulation::run_all;
 use crate::table::{self, NAME_WIDTH};
 
@@ -16,7 +16,7 @@ pub(crate) fn print_figures(cell: &Cell, outcome: &Outcome) {
     println!("{cell:NAME_WIDTH$}{}  {notes}", String::from_iter(Figure::all().map(column)));
 }
 
-/// Prints the cells that miss their ideal with any seed, and returns their number.
+/// Prints the cells that miss their ideal or do not finish with any seed, and returns their number.
 pub(crate) fn count_misses(known: &Exceptions, cells: &[Cell], outcomes: &[Vec<Outcome>]) -> usize {
     let mut count = 0;
     for (cell, outcomes) in cells.iter().zip(outcomes) {
@@ -24,11 +24,11 @@ pub(crate) fn count_misses(known: &Exceptions, cells: &[Cell], outcomes: &[Vec<O
         let miss = |figure: Figure| {
             let values = sorted(outcomes, figure);
             let worst = values[if figure == Figure::Throughput { 0 } else { values.len() - 1 }];
-            figure
-                .is_worse(worst, ideal[figure])
-                .then(|| format!("{} {worst}/{}", name(&figure), ideal[figure]))
+            let limit = known.bound(cell, figure).unwrap_or(ideal[figure]);
+            figure.is_worse(worst, limit).then(|| format!("{} {worst}/{limit}", name(&figure)))
         };
-        let misses = Vec::from_iter(known.judged(cell).filter_map(miss));
+        let mut misses = Vec::from_iter(Figure::all().filter_map(miss));
+        misses.extend(outcomes.iter().any(|it| it.is_unfinished).then(|| "it does not finish".to_owned()));
         if !misses.is_empty() {
             println!(
                 "misses its ideal: {cell:NAME_WIDTH$} {}  {}",
@@ -49,12 +49,15 @@ pub(crate) fn count_losses(
     seeds: &[u64],
     outcomes: &[Vec<Outcome>],
 ) -> usize {
-    let release_seeds = Vec::from_iter(SEEDS);
     let mut count = 0;
     for (cell, outcomes) in cells.iter().zip(outcomes) {
         let mut losses = release.losses(cell, outcomes);
+        let release_seeds = release::seeds(release.seeds_of(cell).unwrap_or(0));
         if !losses.is_empty() && seeds != release_seeds {
-            losses = release.losses(cell, &run_all(std::slice::from_ref(cell), &release_seeds)[0]);
+            let outcomes = &run_all(std::slice::from_ref(cell), &release_seeds)[0];
+            losses = release.losses(cell, outcomes);
+            losses
+                .extend(outcomes.iter().any(|it| it.is_unfinished).then(|| "it does not finish".to_owned()));
         }
         if !losses.is_empty() {
             println!("worse than the release: {cell:NAME_WIDTH$} {}", losses.join(", "));

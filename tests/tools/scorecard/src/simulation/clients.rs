@@ -1,11 +1,11 @@
-//! The clients that write during a run.
+//! The clients that write and read during a run.
 
 use openconsensus::{GroupId, Raft, WriteError};
 
 use super::machines::{groups, leader, nodes};
 use super::stores::{App, Put};
 use super::world::{POLL, now, sleep, surroundings, until, within, world};
-use crate::surroundings::{CLIENTS, Load, PATIENCE};
+use crate::surroundings::{CLIENTS, Call, Load, PATIENCE};
 
 /// A client chooses no follower that has more committed entries to apply.
 const FOLLOWER_LAG_ENTRIES_MAX: u64 = 4;
@@ -24,10 +24,10 @@ pub(super) fn start() {
     }
 }
 
-/// Begins no further write, and waits for the open ones.
+/// Begins no further call, and waits for the open ones.
 pub(super) async fn stop() {
     world(|world| world.meter.are_clients_running = false);
-    until(|| world(|world| !world.meter.has_open_writes())).await;
+    until(|| world(|world| !world.meter.has_open_calls())).await;
 }
 
 /// The groups in turn, until the clients stop.
@@ -37,35 +37,44 @@ fn turns() -> impl Iterator<Item = GroupId> {
 
 async fn pace(period: u64) {
     for group in turns() {
-        tokio::spawn(write(group));
+        tokio::spawn(call(group));
         sleep(period).await;
     }
 }
 
 async fn saturate() {
     for group in turns() {
-        if !write(group).await {
+        if !call(group).await {
             sleep(POLL).await;
         }
     }
 }
 
-/// Returns whether the write has succeeded.
-async fn write(group: GroupId) -> bool {
-    let began = now();
-    world(|world| world.meter.on_write_begun(group));
+/// Times one call, and returns whether it has succeeded.
+async fn call(group: GroupId) -> bool {
+    let (began, call) = (now(), surroundings().call);
+    world(|world| world.meter.on_call_begun(group));
     let result =
-        within(PATIENCE, write_with_retries(group)).await.unwrap_or_else(|| Err("Timeout".to_owned()));
+        within(PATIENCE, with_retries(group, call)).await.unwrap_or_else(|| Err("Timeout".to_owned()));
     let is_ok = result.is_ok();
-    world(|world| world.meter.on_write_ended(group, began, result));
+    world(|world| world.meter.on_call_ended(group, began, result));
+    if call == Call::Read {
+        tokio::spawn(within(PATIENCE, with_retries(group, Call::Write)));
+    }
     is_ok
 }
 
-/// Retries what a change of leader has certainly not written. Returns the name of any other error.
-async fn write_with_retries(group: GroupId) -> Result<(), String> {
+/// Retries a read, and what a change of leader has certainly not written. Returns the name of any other error.
+async fn with_retries(group: GroupId, call: Call) -> Result<(), String> {
     loop {
         if let Some(node) = entry_point(group) {
-            match node.write(Put(surroundings().command_bytes)).await {
+            let put = Put(surroundings().command_bytes);
+            let result = match call {
+                Call::Write => node.write(put).await,
+                Call::SessionWrite => node.session().write(&put).await,
+                Call::Read => node.read().await.map(drop).map_err(|_| WriteError::Dropped),
+            };
+            match result {
                 Ok(()) => return Ok(()),
                 Err(
                     WriteError::NotLeader { .. }
@@ -90,6 +99,7 @@ fn entry_point(group: GroupId) -> Option<Raft<App>> {
     let can_forward = |node: &Raft<App>| {
         let metrics = node.metrics().latest();
         node.id() != leader.id()
+            && !node.is_witness()
             && metrics.leader == Some(leader.id())
             && metrics.membership.membership.is_voter(node.id())
             && metrics.committed <= metrics.applied.index + FOLLOWER_LAG_ENTRIES_MAX

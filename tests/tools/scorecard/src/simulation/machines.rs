@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context, ensure};
 use futures::future::join_all;
-use openconsensus::{ByteNetwork, Config, GroupId, Groups, Host, PostcardCodec, Raft, RoleName};
+use openconsensus::{ByteNetwork, Config, GroupId, Groups, Host, PostcardCodec, Raft, RoleName, TypeConfig};
 
 use super::stores::{App, Disk};
 use super::transport::Transport;
@@ -38,6 +38,11 @@ impl Process {
     }
 }
 
+/// The address of a node with the priority of `id`.
+pub(super) fn address(id: u64) -> String {
+    surroundings().priority(id).to_string()
+}
+
 pub(super) fn groups() -> RangeInclusive<GroupId> {
     SOLE_GROUP..=surroundings().groups
 }
@@ -69,14 +74,15 @@ pub(super) fn all_leaders(condition: impl Fn(&Raft<App>) -> bool) -> bool {
 pub(super) fn preferred_voter_leads() -> bool {
     all_leaders(|leader| {
         let metrics = leader.metrics().latest();
-        let priority = |id| metrics.membership.membership.node(id).copied();
+        let priority =
+            |id| metrics.membership.membership.node(id).map(|address| App::election_priority(id, address));
         world(|world| world.machines.keys().all(|id| priority(*id) <= priority(leader.id())))
     })
 }
 
 pub(super) async fn start(id: u64) -> anyhow::Result<()> {
     let it = surroundings();
-    let network = Network::new(Runtime, Transport(id), "scorecard", id, it.priority(id));
+    let network = Network::new(Runtime, Transport(id), "scorecard", id, address(id));
     let nodes = if it.groups == 1 {
         let (log, state) = Disk(id).open(SOLE_GROUP, id).await?;
         let raft = Raft::start(id, Config::default(), Runtime, network.clone(), log, state).await?;
@@ -117,12 +123,12 @@ pub(super) async fn stop_gracefully(id: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until each running node has served a linearizable read, and so has applied all that was committed.
+/// Waits until each running node with a state has served a linearizable read, and so has applied all that was committed.
 pub(super) async fn until_all_serve() {
     let serves = async |node: Raft<App>| {
         while node.read().await.is_err() {
             sleep(POLL).await;
         }
     };
-    join_all(groups().flat_map(nodes).map(serves)).await;
+    join_all(groups().flat_map(nodes).filter(|node| !node.is_witness()).map(serves)).await;
 }

@@ -17,7 +17,7 @@ const RECONNECTION: u64 = 2 * SECOND;
 
 #[derive(Default)]
 pub(super) struct Meter {
-    /// The writes that have succeeded since the measurement began.
+    /// The calls that have succeeded since the measurement began.
     pub acknowledged: u64,
     /// Those of the warm-up.
     pub acknowledged_before: u64,
@@ -34,8 +34,8 @@ pub(super) struct Meter {
 struct Group {
     /// The latest term with an entry. Each leader appends one.
     term: Term,
-    open_writes: u64,
-    /// Since when it has had open writes, and acknowledged none.
+    open_calls: u64,
+    /// Since when it has had open calls, and acknowledged none.
     waiting_since: u64,
 }
 
@@ -53,19 +53,19 @@ impl Meter {
         }
     }
 
-    pub(super) fn on_write_begun(&mut self, group: GroupId) {
+    pub(super) fn on_call_begun(&mut self, group: GroupId) {
         let group = self.groups.entry(group).or_default();
-        if group.open_writes == 0 {
+        if group.open_calls == 0 {
             group.waiting_since = now();
         }
-        group.open_writes += 1;
+        group.open_calls += 1;
     }
 
     /// An error is the name of what went wrong.
-    pub(super) fn on_write_ended(&mut self, group: GroupId, began: u64, result: Result<(), String>) {
+    pub(super) fn on_call_ended(&mut self, group: GroupId, began: u64, result: Result<(), String>) {
         let group = self.groups.entry(group).or_default();
         let gap = now() - group.waiting_since;
-        group.open_writes -= 1;
+        group.open_calls -= 1;
         match result {
             Ok(()) => {
                 group.waiting_since = now();
@@ -80,8 +80,8 @@ impl Meter {
         self.waits.push(now() - began);
     }
 
-    pub(super) fn has_open_writes(&self) -> bool {
-        self.groups.values().any(|group| 0 < group.open_writes)
+    pub(super) fn has_open_calls(&self) -> bool {
+        self.groups.values().any(|group| 0 < group.open_calls)
     }
 
     fn raise(&mut self, figure: Figure, value: u64) {
@@ -123,7 +123,8 @@ pub(super) fn end(duration: anyhow::Result<u64>, limit: u64) -> Outcome {
     outcome.figures[Figure::Throughput] = throughput.unwrap_or(0);
     outcome.figures[Figure::Faults] = faults.len() as u64;
     outcome.notes.extend(faults.iter().map(|fault| fault.name().to_owned()));
-    outcome.notes.extend(duration.is_err().then(|| "unfinished".to_owned()));
+    outcome.is_unfinished = duration.is_err();
+    outcome.notes.extend(outcome.is_unfinished.then(|| "unfinished".to_owned()));
     outcome.figures[Figure::Time] = duration.unwrap_or(limit);
     outcome
 }

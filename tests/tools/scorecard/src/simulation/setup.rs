@@ -3,7 +3,7 @@
 use futures::future::{join_all, try_join_all};
 use openconsensus::{Raft, RaftLogStorage, SnapshotMeta};
 
-use super::machines::{all_leaders, groups, node, start, stop, stop_gracefully, until_all_serve};
+use super::machines::{address, all_leaders, groups, node, start, stop, stop_gracefully, until_all_serve};
 use super::stores::{Put, State};
 use super::world::{sleep, surroundings, until, world};
 use crate::operation::{Missed, Operation};
@@ -53,7 +53,7 @@ async fn write_history() -> anyhow::Result<()> {
     }
     let write = async |group| {
         let first = node(1, group)?;
-        first.initialize(voters.clone().map(|id| (id, it.priority(id))).collect()).await?;
+        first.initialize(voters.clone().map(|id| (id, address(id))).collect()).await?;
         until(|| first.metrics().latest().leader.is_some()).await;
         first.write_many(vec![Put(it.command_bytes); it.history as usize]).await?;
         anyhow::Ok(())

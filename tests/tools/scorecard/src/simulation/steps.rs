@@ -7,16 +7,22 @@ use anyhow::Context;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use openconsensus::{ChangeMembershipError, GroupId, MembershipChange};
+use openconsensus_service::Autopilot;
 
 use super::machines::{
-    all_leaders, groups, leader, node, preferred_voter_leads, start, stop, stop_gracefully, until_all_serve,
+    address, all_leaders, groups, leader, node, preferred_voter_leads, start, stop, stop_gracefully,
+    until_all_serve,
 };
 use super::setup::returning_voters;
 use super::transport::partition;
 use super::world::{POLL, now, sleep, surroundings, until, within, world};
 use super::{clients, meter};
-use crate::operation::{DOWNTIME, FAILING_CALLS, FAILING_CALLS_PERCENT, MAINTENANCE, Operation, PARTITION};
-use crate::surroundings::SECOND;
+use crate::figures::Figure;
+use crate::operation::{
+    DEAD_TIME, DOWNTIME, FAILING_CALLS, FAILING_CALLS_PERCENT, LONG_DOWNTIME, MAINTENANCE, Operation,
+    PARTITION, RESTARTS, UPTIME,
+};
+use crate::surroundings::{BACKUP_PERIOD, SECOND};
 
 /// The timeout of a call that should never reach it.
 const NO_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -72,6 +78,9 @@ async fn perform(operation: Operation) -> anyhow::Result<()> {
             wait(PARTITION).await;
         }
         Operation::Backup => drop(try_join_all(groups().map(back_up)).await?),
+        Operation::RestartOften => restart_often().await?,
+        Operation::AutopilotReplaces => run_autopilot(&[4], Some(3)).await?,
+        Operation::AutopilotGrows => run_autopilot(&[4, 5], None).await?,
         Operation::Maintenance => restart(3, MAINTENANCE).await?,
         Operation::MissEntries | Operation::MissBytes => start(3).await?,
         Operation::TransferToLagging => {
@@ -124,6 +133,30 @@ async fn restart(id: u64, downtime: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn restart_often() -> anyhow::Result<()> {
+    for _ in 0..RESTARTS {
+        restart(3, LONG_DOWNTIME).await?;
+        wait(UPTIME).await;
+    }
+    Ok(())
+}
+
+/// Adds the `standbys` as learners, stops the voter `dead`, and waits until autopilot has given the standbys their votes.
+async fn run_autopilot(standbys: &[u64], dead: Option<u64>) -> anyhow::Result<()> {
+    let leader = groups().find_map(leader).context("no node leads")?;
+    for id in standbys {
+        start(*id).await?;
+        leader.add_learner(*id, address(*id), None).await?;
+    }
+    join_all(dead.map(stop)).await;
+    let voters = surroundings().voters as usize + standbys.len() - dead.iter().len();
+    let autopilot = Autopilot::new(voters).and_then(|it| it.dead_time(Duration::from_millis(DEAD_TIME)));
+    let (autopilot, node) = (autopilot.ok().context("the policy is invalid")?, leader.clone());
+    tokio::spawn(async move { autopilot.run(&node).await });
+    until(|| standbys.iter().all(|id| leader.metrics().latest().membership.membership.is_voter(*id))).await;
+    Ok(())
+}
+
 async fn crash(id: u64, downtime: u64) -> anyhow::Result<()> {
     stop(id).await;
     wait(downtime).await;
@@ -134,7 +167,7 @@ async fn crash(id: u64, downtime: u64) -> anyhow::Result<()> {
 async fn add_voter(group: GroupId) -> anyhow::Result<()> {
     loop {
         if let Some(leader) = leader(group) {
-            match leader.add_learner(4, 0, Some(NO_TIMEOUT)).await {
+            match leader.add_learner(4, address(4), Some(NO_TIMEOUT)).await {
                 Ok(_) => return Ok(leader.promote([4]).await.map(drop)?),
                 Err(
                     ChangeMembershipError::StillCatchingUp { .. } | ChangeMembershipError::NotLeader { .. },
@@ -149,8 +182,7 @@ async fn add_voter(group: GroupId) -> anyhow::Result<()> {
 /// Node 4 inherits the priority of `old`.
 async fn replace(old: u64) -> anyhow::Result<()> {
     start(4).await?;
-    let priority = surroundings().priority(old);
-    let replace = async |group| anyhow::Ok(node(2, group)?.replace(old, 4, priority, NO_TIMEOUT).await?);
+    let replace = async |group| anyhow::Ok(node(2, group)?.replace(old, 4, address(old), NO_TIMEOUT).await?);
     try_join_all(groups().map(replace)).await?;
     retire(&[old]).await;
     Ok(())
@@ -158,7 +190,7 @@ async fn replace(old: u64) -> anyhow::Result<()> {
 
 async fn move_to_new_machines() -> anyhow::Result<()> {
     try_join_all((4..=6).map(start)).await?;
-    let nodes = BTreeMap::from([1, 2, 3].map(|old| (old + 3, surroundings().priority(old))));
+    let nodes = BTreeMap::from([1, 2, 3].map(|old| (old + 3, address(old))));
     let change = async |group| {
         let change = MembershipChange::Set { voters: nodes.keys().copied().collect(), nodes: nodes.clone() };
         anyhow::Ok(node(1, group)?.change_membership(change, None).await?)
@@ -192,6 +224,17 @@ async fn back_up(group: GroupId) -> anyhow::Result<()> {
     let mut data = leader.open_snapshot(leader.read().await?).await?.data;
     while data.try_next().await?.is_some() {}
     Ok(())
+}
+
+/// Takes backups from node 1 until the cell's shortest measurement ends. A failure counts like that of a client's call.
+pub(super) async fn keep_backing_up() {
+    let end = now() + surroundings().watch;
+    while now() < end {
+        if try_join_all(groups().map(back_up)).await.is_err() {
+            world(|world| world.meter.count(Figure::Failed));
+        }
+        sleep(BACKUP_PERIOD).await;
+    }
 }
 
 /// The cell's throughput is that while the calls fail.

@@ -1,20 +1,21 @@
-//! The application and its stores, which take the time that the surroundings say, and keep no data but the log.
+//! The application and its stores, which take the time that the surroundings say, and keep no data but the log and the sessions.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, future, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, FreeSpace, GroupId, Groups, HardState, Index,
-    LogId, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
-    TypeConfig, snapshot_stream,
+    LogId, LogState, OrWitness, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, SessionRow,
+    Sessions, Snapshot, SnapshotMeta, TypeConfig, Witness, WitnessStorage, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::world::{costs, machine, sleep, surroundings, world};
+use super::world::{costs, machine, now, sleep, surroundings, world};
 use crate::figures::Figure;
-use crate::surroundings::{COSTLY_PERIOD, MIGRATION, SLOW_CALL, Sickness};
+use crate::surroundings::{COSTLY_PERIOD, Call, MIGRATION, SICK_PAUSES, SLOW_CALL, Sickness};
 
 const FREE_BYTES: u64 = 500 << 30;
 /// A snapshot's stream has a chunk of this size in each period.
@@ -29,14 +30,14 @@ impl TypeConfig for App {
     type Command = Put;
     type Response = ();
     type NodeId = u64;
-    type Node = u32;
+    type Node = String;
 
     fn command_bytes(put: &Put) -> u64 {
         put.0
     }
 
-    fn election_priority(_id: u64, priority: &u32) -> u32 {
-        *priority
+    fn election_priority(_id: u64, priority: &String) -> u32 {
+        priority.parse().expect("an address is a number")
     }
 }
 
@@ -62,6 +63,8 @@ pub(super) struct Replica {
     pub log: MemLog<App>,
     pub state: AppliedState<App>,
     pub snapshot: Option<SnapshotMeta<App>>,
+    /// No snapshot has them, so the cells with sessions have no state in memory and no snapshot for a peer.
+    sessions: BTreeMap<[u8; 24], Vec<u8>>,
 }
 
 /// The stores of the machine with this id.
@@ -69,20 +72,22 @@ pub(super) struct Disk(pub u64);
 
 impl Groups<App> for Disk {
     type Log = Log;
-    type StateMachine = State;
+    type StateMachine = OrWitness<App, State>;
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
         Ok(machine(self.0, |machine| machine.replicas.keys().map(|group| (*group, self.0)).collect()))
     }
 
-    async fn open(&self, group: GroupId, id: u64) -> io::Result<(Log, State)> {
+    async fn open(&self, group: GroupId, id: u64) -> io::Result<(Log, Self::StateMachine)> {
         let state = State { id, group };
         if surroundings().is_in_memory {
             state.replica(|it| {
                 it.state = it.snapshot.as_ref().map(SnapshotMeta::applied_state).unwrap_or_default()
             });
         }
-        Ok((Log { id, group, inner: state.replica(|replica| replica.log.clone()) }, state))
+        let log = Log { id, group, inner: state.replica(|replica| replica.log.clone()) };
+        let is_witness = surroundings().witness == Some(id);
+        Ok((log, if is_witness { OrWitness::Witness(Witness::new(state)) } else { OrWitness::Full(state) }))
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {
@@ -108,7 +113,7 @@ impl RaftLogStorage<App> for Log {
     type Reader = Reader;
 
     fn reader(&self) -> Reader {
-        Reader { inner: self.inner.reader(), is_connected: false }
+        Reader { inner: self.inner.reader(), used_at: None }
     }
 
     async fn load(&mut self) -> io::Result<LogState<App>> {
@@ -149,21 +154,26 @@ impl RaftLogStorage<App> for Log {
 /// Each clone needs a connection of its own.
 pub(super) struct Reader {
     inner: <MemLog<App> as RaftLogStorage<App>>::Reader,
-    is_connected: bool,
+    /// The time of its latest read, if it is connected.
+    used_at: Option<u64>,
 }
 
 impl Clone for Reader {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), is_connected: false }
+        Self { inner: self.inner.clone(), used_at: None }
     }
 }
 
 impl RaftLogReader<App> for Reader {
     async fn read(&mut self, range: Range<Index>, bytes_max: u64) -> io::Result<Entries<App>> {
-        if !self.is_connected {
-            sleep(costs().connect).await;
-            self.is_connected = true;
+        match self.used_at {
+            None => sleep(costs().connect).await,
+            Some(at) if costs().reader_idle_max.is_some_and(|idle_max| at + idle_max < now()) => {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+            Some(_) => {}
         }
+        self.used_at = Some(now());
         self.inner.read(range, bytes_max).await
     }
 }
@@ -197,9 +207,16 @@ impl RaftStateMachine<App> for State {
                 sleep(MIGRATION / 2 + fastrand::u64(..MIGRATION)).await;
             }
         }
-        sleep(costs().apply * commands as u64).await;
+        sleep(pause_left(self.id) + costs().apply * commands as u64).await;
+        let responses = vec![(); commands];
+        for SessionRow { key, value } in batch.session_rows::<PostcardCodec>(&responses)? {
+            self.replica(|replica| match value {
+                Some(value) => replica.sessions.insert(key, value.to_vec()),
+                None => replica.sessions.remove(&key),
+            });
+        }
         self.replica(|replica| replica.state = batch.applied_state().clone());
-        Ok(vec![(); commands])
+        Ok(responses)
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<App>>> {
@@ -246,8 +263,29 @@ impl RaftStateMachine<App> for State {
     }
 
     async fn sessions(&mut self) -> io::Result<Option<Sessions<App>>> {
-        Ok(None)
+        let rows = self.replica(|replica| replica.sessions.clone());
+        let load =
+            || Sessions::load::<PostcardCodec>(rows.into_iter().map(|(key, value)| Ok((key, value.into()))));
+        (surroundings().call == Call::SessionWrite).then(load).transpose()
     }
+}
+
+impl WitnessStorage<App> for State {
+    fn load(&self) -> BoxFuture<'static, io::Result<Option<SnapshotMeta<App>>>> {
+        Box::pin(future::ok(self.replica(|replica| replica.snapshot.clone())))
+    }
+
+    fn save(&self, meta: &SnapshotMeta<App>) -> BoxFuture<'static, io::Result<()>> {
+        self.replica(|replica| replica.snapshot = Some(meta.clone()));
+        Box::pin(future::ok(()))
+    }
+}
+
+/// For how much longer the state machine of `id` pauses. No two machines begin their pauses together.
+fn pause_left(id: u64) -> u64 {
+    let is_sick = machine(id, |machine| machine.sickness) == Some(Sickness::PausingApply);
+    let pauses = if is_sick { Some(SICK_PAUSES) } else { costs().pauses };
+    pauses.map_or(0, |it| it.length.saturating_sub((now() + it.period * id * 2 / 7) % it.period))
 }
 
 /// Delays a call on the machine `id`, if that has one of these sicknesses.

@@ -17,7 +17,7 @@ const US_PER_MS: u64 = 1000;
 pub(super) struct Transport(pub u64);
 
 impl ByteTransport<App> for Transport {
-    async fn call(&self, to: u64, _priority: &u32, request: Vec<u8>) -> io::Result<Vec<u8>> {
+    async fn call(&self, to: u64, _priority: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
         let (from, bytes) = (self.0, request.len() as u64);
         // A stopped process sends nothing more.
         server(from)?;
@@ -33,6 +33,10 @@ impl ByteTransport<App> for Transport {
             Err(error) => Err(error),
         };
         carry(to, from, response.as_ref().map_or(0, |response| response.len() as u64)).await;
+        if fastrand::u64(..100) < costs().lost_responses_percent {
+            world(|world| world.has_failed_calls = true);
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
         response
     }
 }
