@@ -23,7 +23,9 @@ pub(crate) use hosting::host_context::{HostContext, HostState};
 pub(crate) use hosting::{monitor, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use start::{Workers, start_standalone};
-pub(crate) use state::event::{Awaited, CompareCall, Event, Reader, Recall, Request, SchemaQuery, Schemas};
+pub(crate) use state::event::{
+    Awaited, CompareCall, Event, OpenFor, Reader, Recall, Request, SchemaQuery, Schemas,
+};
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::panic_streak::PanicStreak;
 pub(crate) use state::published::Published;

@@ -355,6 +355,16 @@ pub enum WriteError<C: TypeConfig> {
         /// Where to write.
         leader: Option<LeaderHint<C>>,
     },
+    /// Never appended: the commands of a [`try_write_many`](crate::Raft::try_write_many) can never be admitted at once. Split the batch.
+    #[error(
+        "the batch has {bytes} bytes, the limit uncommitted_bytes_max is {limit}; split it, or use write_many"
+    )]
+    BatchTooLarge {
+        /// Its size.
+        bytes: u64,
+        /// [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
+        limit: u64,
+    },
 }
 
 impl<C: TypeConfig> WriteError<C> {
@@ -377,6 +387,7 @@ impl<C: TypeConfig> WriteError<C> {
             | Self::SchemaUnsupported { .. }
             | Self::ZonesUnavailable { .. } => true,
             Self::TooLarge { .. }
+            | Self::BatchTooLarge { .. }
             | Self::Outdated { .. }
             | Self::SessionOver
             | Self::NoSessions

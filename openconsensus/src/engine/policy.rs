@@ -54,7 +54,7 @@ pub(super) struct Policy<C: TypeConfig> {
     /// Set while its state machine works off entries that it has missed: after a start, a new leader or a snapshot.
     catch_up: Option<CatchUp>,
     expects_backlog_until: Instant,
-    /// When the call of `current_snapshot` in flight began.
+    /// When the call of `current_snapshot` in flight began, if it is for a peer.
     opening_since: Option<Instant>,
     speeds: Speeds<C>,
     sent_report: SentReport,

@@ -8,7 +8,7 @@ use anyerror::AnyError;
 use futures::channel::oneshot;
 
 use crate::config::Config;
-use crate::driver::{Awaited, Event, Request};
+use crate::driver::{Awaited, Event, OpenFor, Request};
 use crate::engine::{Input, Reply, RequestId, SnapshotId, catch_up_patience};
 use crate::error::{
     ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError, PurgeError, SnapshotError,
@@ -247,7 +247,7 @@ impl<C: TypeConfig> Raft<C> {
             return Err(SnapshotError::Failed(error));
         }
         let (reader, opened) = oneshot::channel();
-        self.push(Event::OpenSnapshot(reader))?;
+        self.push(Event::OpenSnapshot(reader, OpenFor::Application))?;
         let opened = self.shared().explaining("the opening of a snapshot", Awaited::Stores, opened).await;
         let opened = opened.map_err(|_stopped| self.shared().reason())?;
         self.check_state().map_err(|_| SnapshotError::Diverged)?;

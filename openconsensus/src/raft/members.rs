@@ -204,7 +204,15 @@ impl<C: TypeConfig> Raft<C> {
         node: C::Node,
         timeout: Duration,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        let started = self.start_replacement(old, new, node).await?;
+        let began = self.shared().clock.now();
+        let elapsed = || self.shared().clock.now().saturating_duration_since(began);
+        let started = loop {
+            match self.start_replacement(old, new, node.clone()).await {
+                // The request or its response was lost, and a repetition only waits.
+                Err(ChangeMembershipError::Unknown { .. }) if elapsed() < timeout => {}
+                result => break result?,
+            }
+        };
         let is_finished = |metrics: &RaftMetrics<C>| {
             let MembershipAt { log_id, membership } = &metrics.membership;
             let is_in_progress = membership.is_member(old) && membership.is_member(new);

@@ -172,7 +172,7 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     /// Like [`write_many`](Self::write_many), but admits all commands at once or none. Several commands that together
-    /// exceed [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) are always rejected.
+    /// exceed [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) get [`WriteError::BatchTooLarge`].
     ///
     /// # Errors
     ///
@@ -190,7 +190,7 @@ impl<C: TypeConfig> Raft<C> {
         let limit = self.shared().config().uncommitted_bytes_max;
         // A single oversized command is admitted when nothing else is in flight. The caller can split a larger batch.
         if limit < bytes && 1 < commands.len() {
-            return Err(WriteError::Busy { bytes, limit });
+            return Err(WriteError::BatchTooLarge { bytes, limit });
         }
         Ok(self.write_part(commands, bytes, EnqueueMode::TryBatch).await?.responses)
     }

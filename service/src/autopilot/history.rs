@@ -38,16 +38,17 @@ pub(super) fn advance<C: NodeTypes>(
 
 /// The status of member `id` at this instant.
 fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -> Status {
-    let own = (id == metrics.id).then(|| (health.own().fault, true));
-    match own.or_else(|| health.condition(id).map(|peer| (peer.fault(), peer.is_current()))) {
-        Some((None, true)) => Status::Healthy(Duration::ZERO),
+    let own = (id == metrics.id).then(|| health.own().fault);
+    match own.or_else(|| health.condition(id).map(|peer| peer.fault())) {
+        // A pause of `apply` is no fault. Whether a learner has caught up, the leader checks at the promotion.
+        Some(None) => Status::Healthy(Duration::ZERO),
         // Its state may be the only good one, so only an operator replaces it.
-        Some((Some(HealthFault::Unreachable), _))
+        Some(Some(HealthFault::Unreachable))
             if health.condition(id).is_some_and(|peer| peer.has_diverged()) =>
         {
             Status::Sick
         }
-        Some((Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress), _)) => {
+        Some(Some(HealthFault::Unreachable | HealthFault::DataLost | HealthFault::WrongAddress)) => {
             Status::Down(Duration::ZERO)
         }
         Some(_) | None => Status::Sick,

@@ -27,9 +27,9 @@ pub struct View {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// It is [current](openconsensus::PeerCondition::is_current), and has no [fault](openconsensus::HealthFault).
+    /// It has no [fault](openconsensus::HealthFault).
     Healthy(Duration),
-    /// Neither healthy nor down: for example it lags, or its disk is stalled. A member that has diverged stays sick when it stops.
+    /// Neither healthy nor down: for example its log lags, or its disk is stalled. A member that has diverged stays sick when it stops.
     Sick,
     /// It is unreachable or has lost its data, or a node of another cluster responds at its address.
     Down(Duration),

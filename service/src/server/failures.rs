@@ -48,7 +48,7 @@ impl<C: NodeTypes> IntoFailure for WriteError<C> {
     fn into_failure(self) -> Failure {
         let (kind, leader) = match &self {
             Self::NotLeader { leader } | Self::WrongNode { leader, .. } => (Kind::NotLeader, leader.as_ref()),
-            Self::TooLarge { .. } => (Kind::TooLarge, None),
+            Self::TooLarge { .. } | Self::BatchTooLarge { .. } => (Kind::TooLarge, None),
             Self::Dropped => (Kind::Dropped, None),
             Self::Busy { .. } | Self::Transferring => (Kind::Busy, None),
             Self::SessionOver => (Kind::SessionOver, None),

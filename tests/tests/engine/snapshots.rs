@@ -401,6 +401,22 @@ fn held(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).snapshot.index - cluster.metrics(id).purged.index
 }
 
+/// The engine knows no free space, so it holds only `log_keep_bytes` for an absent member.
+#[test]
+fn member_that_is_silent_for_a_second_keeps_its_log() {
+    let tuning = Tuning { log_keep_bytes: 0, ..Tuning::default() };
+    let mut cluster = Cluster::with_config(3, Config { tuning, ..manual() });
+    cluster.elect(1);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    cluster.isolate(&[3]);
+    write(&mut cluster, 10);
+    cluster.run(1_000);
+    cluster.build_snapshot(1);
+    assert_eq!(held(&cluster, 1), 10);
+    cluster.run(Tuning::default().write_stall_timeout_ms);
+    assert_eq!(held(&cluster, 1), 0);
+}
+
 #[test]
 fn each_voter_keeps_its_own_limit_for_an_absent_member() {
     let mut cluster = with_absent_member(Cluster::with_config);

@@ -184,7 +184,7 @@ impl<C: TypeConfig> Replica<C> {
                 Event::Compare(call) => self.on_compare_call(*call),
                 Event::ClearDivergence(reply) => self.clear_divergence(now, reply),
                 Event::Superseded { entry } => self.pending.superseded(entry),
-                Event::OpenSnapshot(reader) => self.machine.push(Work::OpenSnapshot(reader)),
+                Event::OpenSnapshot(reader, user) => self.machine.push(Work::OpenSnapshot(reader, user)),
                 Event::CheckLog(reply) => self.log.end_install(reply),
                 Event::KeepSnapshot => self.engine.keep_snapshot(),
                 Event::Recall(recall) => self.machine.push(Work::Recall(recall)),

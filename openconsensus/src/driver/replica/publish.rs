@@ -6,6 +6,7 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use crate::driver::round::Round;
+use crate::driver::state::event::OpenFor;
 use crate::driver::state::published::{Clocks, Published};
 use crate::engine::Engine;
 use crate::health::HealthFault;
@@ -53,16 +54,17 @@ struct Summary<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// Times a call of `current_snapshot`, and tells the engine of it. Returns when it will be overdue.
+    /// Times a call of `current_snapshot`, and tells the engine of one for a peer. Returns when it will be overdue.
     /// If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
     #[inline]
     pub(super) fn time_snapshot_opening(&mut self, now: Instant) -> Option<Instant> {
-        let since = self.machine.opening_since();
-        if std::mem::replace(&mut self.publisher.opening_since, since) != since {
-            self.engine.on_snapshot_opening(now, since.is_some());
+        let opening = self.machine.opening();
+        let for_peer = opening.filter(|(_, user)| *user == OpenFor::Peer).map(|(since, _)| since);
+        if std::mem::replace(&mut self.publisher.opening_since, for_peer) != for_peer {
+            self.engine.on_snapshot_opening(now, for_peer.is_some());
         }
         let timeout = || Duration::from_millis(self.engine.config().tuning.snapshot_install_timeout_ms);
-        let deadline = since.map(|since| since + timeout());
+        let deadline = opening.map(|(since, _)| since + timeout());
         let is_stalled = deadline.is_some_and(|deadline| deadline <= now);
         self.publisher.is_stale |= is_stalled != self.publisher.is_opening_stalled;
         self.publisher.is_opening_stalled = is_stalled;

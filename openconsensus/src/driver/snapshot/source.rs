@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::driver::state::event::Event;
+use crate::driver::state::event::{Event, OpenFor};
 use crate::driver::state::shared::{Shared, call_engine};
 use crate::driver::state::throttle::{Permit, Priority};
 use crate::engine::{Input, Reply, RequestId, SnapshotId};
@@ -62,7 +62,7 @@ async fn build<C: TypeConfig>(shared: &Shared<C>) -> Option<()> {
 
 async fn open_current<C: TypeConfig>(shared: &Shared<C>) -> Option<io::Result<Snapshot<C>>> {
     let (reader, opened) = oneshot::channel();
-    shared.inbox.push(Event::OpenSnapshot(reader)).ok()?;
+    shared.inbox.push(Event::OpenSnapshot(reader, OpenFor::Peer)).ok()?;
     opened.await.ok()
 }
 

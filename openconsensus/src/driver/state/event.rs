@@ -37,8 +37,8 @@ pub(crate) enum Event<C: TypeConfig> {
     Call(Box<Call<C>>),
     /// A client was waiting for `entry`, but a different entry was applied at its index.
     Superseded { entry: LogId },
-    /// Opens the current snapshot, for a transfer or a backup.
-    OpenSnapshot(SnapshotReader<C>),
+    /// Opens the current snapshot.
+    OpenSnapshot(SnapshotReader<C>, OpenFor),
     /// The application is about to ask for a snapshot, so the node must not remove it.
     KeepSnapshot,
     /// `install_snapshot` has returned. The reply confirms that it has not replaced the log.
@@ -65,6 +65,13 @@ impl<C: TypeConfig> Event<C> {
 
 /// Responds to a read with the applied index. It is dropped unused only if the node stops.
 pub(crate) type Reader<C> = oneshot::Sender<Result<Index, ReadError<C>>>;
+
+/// Who needs the snapshot that is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpenFor {
+    Peer,
+    Application,
+}
 
 /// Responds with the current snapshot. It is dropped unused only if the node stops.
 pub(crate) type SnapshotReader<C> = oneshot::Sender<io::Result<Snapshot<C>>>;

@@ -15,7 +15,7 @@ use tracing::Instrument;
 
 use crate::driver::snapshot::build::{build, flush};
 use crate::driver::snapshot::first_flush::FirstFlush;
-use crate::driver::state::event::{Event, Recall, SnapshotReader};
+use crate::driver::state::event::{Event, OpenFor, Recall, SnapshotReader};
 use crate::driver::state::incoming::Incoming;
 use crate::driver::state::shared::Shared;
 use crate::driver::state::task::spawn;
@@ -80,7 +80,7 @@ pub(crate) enum Work<C: TypeConfig> {
         installing: TaskGuard,
         cancel: oneshot::Receiver<()>,
     },
-    OpenSnapshot(SnapshotReader<C>),
+    OpenSnapshot(SnapshotReader<C>, OpenFor),
     Recall(Recall<C>),
     /// Starts computing a digest, if the state is at the requested index.
     Digest(Capture),
@@ -256,7 +256,7 @@ where
                 }
                 Ok(())
             }
-            Work::OpenSnapshot(reader) => {
+            Work::OpenSnapshot(reader, _) => {
                 // The caller may have been cancelled.
                 let _ = reader.send(self.current_snapshot().await);
                 Ok(())

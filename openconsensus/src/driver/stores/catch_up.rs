@@ -14,7 +14,7 @@ use crate::storage::RaftLogReader;
 use crate::sync::lock;
 use crate::types::{Index, LogId, TypeConfig};
 
-/// Read errors may be transient, so the engine retries. After this many, a snapshot replaces the unreadable entries.
+/// Read errors may be transient, so the engine retries. After this many in a row, a snapshot replaces the unreadable entries.
 const FAILURES_MAX: u32 = 5;
 
 /// A node's reader for lagging peers.
@@ -46,7 +46,7 @@ impl<C: TypeConfig, D: RaftLogReader<C>> CatchUp<C> for Mutex<State<D>> {
             let mut reader = lock(&self).take_reader();
             let result = read(&mut reader, request.range, request.bytes_max).await;
             if result.is_ok() {
-                lock(&self).idle.push(reader);
+                lock(&self).note_success(reader);
             }
             let needs_snapshot = result.as_ref().is_err_and(|error| lock(&self).note_failure(error, &shared));
             let entries = result.unwrap_or_else(|_| Entries::empty());
@@ -72,8 +72,15 @@ impl<D: Clone> State<D> {
         self.idle.pop().unwrap_or_else(|| self.original.clone())
     }
 
+    fn note_success(&mut self, reader: D) {
+        self.failures = 0;
+        self.idle.push(reader);
+    }
+
     /// Returns whether the caller must replace the unreadable entries with a snapshot.
     fn note_failure<C: TypeConfig>(&mut self, error: &io::Error, shared: &Shared<C>) -> bool {
+        // What has closed one connection has probably closed the others.
+        self.idle.clear();
         if self.is_replacing {
             return false;
         }

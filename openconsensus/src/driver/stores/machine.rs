@@ -8,6 +8,7 @@ use std::time::Instant;
 use anyerror::AnyError;
 use futures::FutureExt;
 
+use crate::driver::state::event::OpenFor;
 use crate::driver::state::task::poll_guarded;
 use crate::entries::Entries;
 use crate::error::Fatal;
@@ -35,8 +36,8 @@ pub(crate) struct Machine<C: TypeConfig> {
     in_flight: Option<Instant>,
     /// How many entries it applies at most.
     entries: u64,
-    /// It opens the snapshot.
-    is_opening: bool,
+    /// For whom it opens the snapshot, if it does.
+    opening: Option<OpenFor>,
     /// The end of the call in flight wakes no task.
     is_unawaited: bool,
     /// The call in flight, if the worker polls it directly.
@@ -60,7 +61,7 @@ impl<C: TypeConfig> Machine<C> {
             applier: Some(Box::new(applier)),
             in_flight: None,
             entries: 0,
-            is_opening: false,
+            opening: None,
             is_unawaited: false,
             inline: None,
             offload: None,
@@ -89,9 +90,9 @@ impl<C: TypeConfig> Machine<C> {
         self.in_flight
     }
 
-    /// When the call in flight began, if it opens the snapshot.
-    pub(crate) fn opening_since(&self) -> Option<Instant> {
-        self.in_flight.filter(|_| self.is_opening)
+    /// When the call in flight began and for whom, if it opens the snapshot.
+    pub(crate) fn opening(&self) -> Option<(Instant, OpenFor)> {
+        self.in_flight.zip(self.opening)
     }
 
     /// The size and the start of the call in flight, if that is an `apply`.
@@ -159,7 +160,12 @@ impl<C: TypeConfig> Machine<C> {
         }
         let mut is_last = false;
         self.entries = 0;
-        self.is_opening = matches!(&call, Queued::Work(work) if matches!(**work, Work::OpenSnapshot(_)));
+        self.opening = None;
+        if let Queued::Work(work) = &call
+            && let Work::OpenSnapshot(_, user) = **work
+        {
+            self.opening = Some(user);
+        }
         if let Queued::Entries(committed) = &mut call {
             if !self.queued.is_empty() {
                 self.merge_next(committed, entries_max);

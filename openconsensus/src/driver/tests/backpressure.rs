@@ -57,7 +57,8 @@ fn try_write_over_limit_is_rejected_and_never_appended() {
     assert_eq!(node.metrics().queues.admitted_bytes, 0);
     assert_eq!(node.metrics().last.index, before + 4, "rejected commands are not in the log");
     let too_many = node.runtime.run_until(node.raft.try_write_many(vec![7; 5])).unwrap();
-    assert_eq!(too_many, Err(WriteError::Busy { bytes: 5 * WRITE_BYTES, limit }));
+    assert_eq!(too_many, Err(WriteError::BatchTooLarge { bytes: 5 * WRITE_BYTES, limit }));
+    assert!(!too_many.unwrap_err().is_retryable());
     assert_eq!(node.runtime.run_until(node.raft.try_write_many(vec![])).unwrap(), Ok(vec![]));
 }
 

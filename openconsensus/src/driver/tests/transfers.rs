@@ -195,7 +195,7 @@ impl Fixture {
 
         let mut events = Vec::new();
         sender.inbox.take_now(&mut events);
-        let Some(Event::OpenSnapshot(reader)) = events.pop() else {
+        let Some(Event::OpenSnapshot(reader, _)) = events.pop() else {
             panic!("expected a request to open the snapshot")
         };
         let bytes: Vec<u8> =

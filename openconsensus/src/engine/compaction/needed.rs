@@ -152,7 +152,7 @@ impl<C: TypeConfig> Engine<C> {
             health.fault == Some(HealthFault::ApplyStalled)
                 && self.config().tuning.snapshot_install_timeout_ms <= health.apply_delay_ms
         });
-        peer.is_alive_within(2 * self.config().election_timeout_ms_max(), now)
+        peer.is_alive_within(self.config().tuning.write_stall_timeout_ms, now)
             && !(hangs && self.is_on_host())
     }
 

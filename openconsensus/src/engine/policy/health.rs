@@ -122,7 +122,7 @@ impl<C: TypeConfig> Policy<C> {
         self.expects_backlog_until = node.now + millis(node.config.election_timeout_ms_max());
     }
 
-    /// Records whether a call of `current_snapshot` occupies the state machine. A successor would make the same call, so a delay
+    /// Records whether a call of `current_snapshot` for a peer occupies the state machine. A successor would make the same call, so a delay
     /// that is mostly due to it does not count against this node.
     pub(in crate::engine) fn note_opening(&mut self, now: Instant, is_opening: bool) {
         let ended = std::mem::replace(&mut self.opening_since, is_opening.then_some(now));

@@ -20,6 +20,7 @@ use crate::types::{Membership, TypeConfig};
 use super::{Action, NodeView, Policy};
 
 use probation::Probation;
+pub(super) use probation::probation_period;
 
 /// The first back-off, in maximum election timeouts.
 const BACKOFF_TIMEOUTS: u64 = 100;
@@ -58,7 +59,7 @@ pub(in crate::engine) fn priority_in<C: TypeConfig>(
     })
 }
 
-fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
+pub(super) fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
     millis((BACKOFF_TIMEOUTS * config.election_timeout_ms_max()) << doublings)
 }
 
@@ -173,11 +174,7 @@ impl<C: TypeConfig> Policy<C> {
             !view.leader.deferred_changes.is_empty() || !node.log.membership().goal().is_empty();
         // The claimant may have left because it could not build that snapshot.
         let is_sending = view.snapshot_receivers().any(|peer| !peer.is_stranded());
-        // An idle voter cannot show that it has recovered from a late apply, so that counts for one back-off.
-        let applies_late = view.leader.peers.get(&voter)?.report.is_some_and(|it| {
-            self.apply_delay.limit_for_peers(node.now, node.config) <= millis(it.report.health.apply_delay_ms)
-                && node.now < it.applied_since + backoff_period(node.config, 0)
-        });
+        let applies_late = view.leader.peers.get(&voter)?.report.is_some_and(|it| node.now < it.late_until);
         if is_backing_off {
             Some(PriorityWait::Backoff)
         } else if applies_late {

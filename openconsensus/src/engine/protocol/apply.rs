@@ -91,7 +91,7 @@ impl<C: TypeConfig> Engine<C> {
         self.policy.observe_apply(now, &self.config, &self.log, self.withholds_entries());
     }
 
-    /// Records whether a call of `current_snapshot` occupies the state machine. Call it at each change.
+    /// Records whether a call of `current_snapshot` for a peer occupies the state machine. Call it at each change.
     pub(crate) fn on_snapshot_opening(&mut self, now: Instant, is_opening: bool) {
         self.policy.note_opening(now, is_opening);
         self.observe_apply(now);

@@ -153,7 +153,7 @@ impl<C: TypeConfig> Engine<C> {
             may_be_new: has_returned || matches!(peer.state(), ProgressState::Snapshot { .. }),
         };
         peer.catch_up = CatchUp::of_peer(peer.catch_up, now, &self.config, report.health, &baseline);
-        peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report));
+        peer.report = Some(ReceivedReport::new(now, &self.config, peer.report, report, baseline.delay_max));
     }
 
     pub(in crate::engine) fn send_notice(&mut self, to: C::NodeId, notice: Notice<C>) {

@@ -333,10 +333,10 @@ fn send(fixture: &Fixture) -> oneshot::Sender<()> {
     // Forward the request, as the worker would.
     let mut events = Vec::new();
     fixture.shared.inbox.take_now(&mut events);
-    let Some(Event::OpenSnapshot(reader)) = events.pop() else {
+    let Some(Event::OpenSnapshot(reader, user)) = events.pop() else {
         panic!("expected a request to open the snapshot")
     };
-    fixture.push(Work::OpenSnapshot(reader));
+    fixture.push(Work::OpenSnapshot(reader, user));
     fixture.runtime.run();
     sender
 }

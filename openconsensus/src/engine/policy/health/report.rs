@@ -4,10 +4,11 @@
 //! only while it has news. A report does not wake the group: one stalled host would otherwise wake all its groups on the healthy
 //! hosts.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::catch_up::FEW_ENTRIES;
+use crate::engine::policy::priority::{backoff_period, probation_period};
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::engine::protocol::log::Log;
 use crate::engine::{fingerprint, millis};
@@ -48,21 +49,32 @@ pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) delayed_until: Instant,
     /// Since when its reports have had this applied index.
     pub(in crate::engine) applied_since: Instant,
+    /// Until then, a late apply keeps it from leading by priority.
+    pub(in crate::engine) late_until: Instant,
 }
 
-fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until, applied_since });
+fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until, applied_since, late_until });
 
 impl ReceivedReport {
+    /// An apply delay of `delay_max` or more is late.
     pub(in crate::engine) fn new(
         now: Instant,
         config: &ValidConfig,
         previous: Option<Self>,
         report: Report,
+        delay_max: Duration,
     ) -> Self {
         let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
         let delayed_until = previous.map_or(until, |it| it.delayed_until.max(until));
         let unchanged = previous.filter(|it| it.report.health.applied == report.health.applied);
-        Self { report, at: now, delayed_until, applied_since: unchanged.map_or(now, |it| it.applied_since) }
+        let applied_since = unchanged.map_or(now, |it| it.applied_since);
+        // A late apply spoils the whole probation. An idle voter cannot show that it has recovered, so there it counts for one back-off.
+        let late_until = if delay_max <= millis(report.health.apply_delay_ms) {
+            applied_since + backoff_period(config, 0)
+        } else {
+            previous.map_or(now, |it| it.late_until.min(it.at + probation_period(config)))
+        };
+        Self { report, at: now, delayed_until, applied_since, late_until }
     }
 }
 

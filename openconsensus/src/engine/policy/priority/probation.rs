@@ -6,8 +6,9 @@
 //!
 //! The leader's heartbeats drive all this. A quiesced follower gets none, so it wakes when its period ends.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use crate::config::ValidConfig;
 use crate::engine::policy::trial_election::Purpose;
 use crate::engine::policy::{Action, NodeView, Policy};
 use crate::engine::{Rng, fingerprint, millis};
@@ -24,6 +25,10 @@ pub(super) struct Probation {
 }
 
 fingerprint!(Probation { value: commit; deadline: ends });
+
+pub(in crate::engine::policy) fn probation_period(config: &ValidConfig) -> Duration {
+    millis(PERIOD_TIMEOUTS * config.election_timeout_ms_max())
+}
 
 impl<C: TypeConfig> Policy<C> {
     /// Handles a heartbeat or quiesce request from `leader` that carries this commit index.
@@ -63,7 +68,7 @@ impl<C: TypeConfig> Policy<C> {
     /// The period is longer for each voter that outranks this one, so that leadership moves once and not rank by rank. Jitter spreads
     /// the groups of a host. It has its own generator, which leaves election timeouts as they are without priorities.
     fn next_probation_end(&self, node: &NodeView<'_, C>) -> Instant {
-        let period_ms = PERIOD_TIMEOUTS * node.config.election_timeout_ms_max();
+        let period_ms = probation_period(node.config).as_millis() as u64;
         let voters = node.log.membership().voters().iter();
         let rank = voters.filter(|voter| node.outranks(**voter, node.id)).count() as u64;
         let jitter_ms = Rng::new(node.process ^ node.term).between(0, period_ms / 2);
