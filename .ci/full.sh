@@ -19,9 +19,8 @@ readonly STRAYS=28
 readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
-# The release from which a rolling upgrade must work. For an older one: PREVIOUS_RELEASE=ab677ea .ci/run upgrade
+# The release from which the gate `upgrade` starts.
 readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-7e23658}
-readonly RELEASE_WITHOUT_ZONES=6790a9c RELEASE_WITHOUT_READYZ=df0c0f0
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
 
@@ -36,7 +35,7 @@ gate_doc() { # Every public item is documented and every link resolves.
 }
 
 gate_opt_in() { # The small examples, with their golden data and conformance tests.
-  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip mixed_with_a_release --skip from_a_release
+  cargo test --workspace --no-fail-fast "${OPT_IN[@]}" -- --include-ignored --skip _a_release
 }
 
 gate_python_clients() { # The Python clients work with the programs.
@@ -122,34 +121,16 @@ build_release() {
   (cd "$tree" && cargo build --locked -p "$2" --target-dir target)
 }
 
-# Runs the tests that match $2 with the kv of release $1.
-upgrade_from() {
-  build_release "$1" kv
-  RELEASED_KV=$PWD/target/released/$1/target/debug/kv cargo test --workspace --test programs "$2" -- --test-threads 1 --nocapture
-}
-
-# Runs the ignored tests that match $2 with the SQLite example of release $1.
-mix_sqlite_with() {
-  build_release "$1" sqlite-cluster
-  RELEASED_SQLITE=$PWD/target/released/$1/target/debug/sqlite-cluster step cargo test --workspace --test sqlite "$2" -- --ignored
-}
-
-gate_upgrade() { # Rolling upgrades and rollbacks under load, and the released data that `compat` omits.
+gate_upgrade() { # Upgrades under load, and the released data that `compat` omits.
   need_programs
   SUPERSEDED_DATA=1 step cargo test --workspace --test programs data:: -- --test-threads 1
-  upgrade_from "$PREVIOUS_RELEASE" rolling::a_rolling_upgrade
-  mix_sqlite_with 7e23658 _a_release
-  mix_sqlite_with 207718a _a_release
-  mix_sqlite_with d9c9af3 _a_release
-  mix_sqlite_with 5a74f3f _a_release
-  mix_sqlite_with 4aa9991 mixed_with_a_release # 0.1.5, whose snapshots differ, and whose responses carry no replies
-  upgrade_from 207718a rolling::a_rolling_upgrade
-  upgrade_from d9c9af3 rolling::a_rolling_upgrade
-  upgrade_from 5a74f3f rolling::a_rolling_upgrade
-  upgrade_from 4aa9991 rolling::a_rolling_upgrade
-  upgrade_from c7a456d rolling::a_rolling_upgrade # 0.1.4, the last release that needs a snapshot file
-  upgrade_from "$RELEASE_WITHOUT_READYZ" rolling::a_rolling_upgrade
-  upgrade_from "$RELEASE_WITHOUT_ZONES" rolling::
+  local released=$PWD/target/released/$PREVIOUS_RELEASE/target/debug
+  build_release "$PREVIOUS_RELEASE" kv
+  RELEASED_KV=$released/kv step cargo test --workspace --test programs rolling::a_full_stop -- --nocapture
+  # No release has today's messages, so the rolling upgrade runs from this build to itself.
+  RELEASED_KV=$KV step cargo test --workspace --test programs rolling::a_rolling -- --nocapture
+  build_release "$PREVIOUS_RELEASE" sqlite-cluster
+  RELEASED_SQLITE=$released/sqlite-cluster step cargo test --workspace --test sqlite _a_release -- --ignored
 }
 
 gate_systemd() { # The manual's steps install a valid unit, whose command forms a cluster as its user. No systemd runs it.
@@ -163,8 +144,7 @@ gate_systemd() { # The manual's steps install a valid unit, whose command forms 
 gate_kubernetes() { # The manual's procedures lose no write under the real controllers of Kubernetes, with a stand-in for the kubelet.
   need_kubernetes
   need_programs
-  build_release "$RELEASE_WITHOUT_READYZ" lease
-  RELEASED_LEASE=$PWD/target/released/$RELEASE_WITHOUT_READYZ/target/debug/lease tests/tools/kubernetes/run
+  tests/tools/kubernetes/run
 }
 
 gate_clusters() { # Random faults on clusters under load.

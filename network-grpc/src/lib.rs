@@ -49,7 +49,7 @@
 //!
 //! | key | example | if absent |
 //! | --- | --- | --- |
-//! | `openconsensus-wire` | `6-8`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
+//! | `openconsensus-wire` | `9-9`: see [`WIRE_VERSIONS`] | only the version in the `Hello` |
 //! | `openconsensus-schema` | `orders/1-2`: see [`Schema`](openconsensus::Schema) | undeclared, version 1 |
 //! | `openconsensus-keepalive-ms` | `2000`: the caller asks for empty responses at this interval | none are sent |
 //! | `openconsensus-compression` | `zstd`: the responder can decompress, or the caller's snapshot is compressed | no compression |

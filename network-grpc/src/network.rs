@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::config::GrpcConfig;
 use crate::connection::connector::Connector;
-use crate::connection::endpoint::{AddressError, Endpoint};
+use crate::connection::endpoint::Endpoint;
 use crate::receive::calls::Calls;
 use crate::receive::raft_service::GrpcService;
 use crate::receive::rejections::{RefusedCalls, Rejections};
@@ -74,10 +74,6 @@ pub enum NewNetworkError {
     /// The constructor was called outside a tokio runtime.
     #[error("a GrpcNetwork must be created inside a tokio runtime, or through with_tokio")]
     NoRuntime,
-    /// Never returned: the constructor takes no address.
-    #[deprecated(note = "the constructor takes no address")]
-    #[error(transparent)]
-    Address(#[from] AddressError),
 }
 
 impl<C, K> GrpcNetwork<C, K>

@@ -1,7 +1,6 @@
-//! The wire protocol: the handshake, version negotiation, and the conversion of messages to and from protobuf.
+//! The wire protocol: the handshake, version negotiation, and compression.
 
 pub(crate) mod codec;
 pub(crate) mod compression;
 pub(crate) mod handshake;
-pub(crate) mod message;
 pub(crate) mod versions;

@@ -11,11 +11,10 @@ mod catch_up;
 mod clock;
 mod compaction;
 mod condition;
-mod deprecated;
 pub mod driving;
 mod effects;
 pub mod etcd;
-mod fingerprint;
+pub(crate) mod fingerprint;
 mod input;
 mod metrics;
 mod pace;
@@ -31,12 +30,11 @@ mod timer;
 use std::time::Duration;
 
 pub use effects::{Apply, Effects, LogRead, LogReadId, LogWrite, Reply, SnapshotEffect, SnapshotId, WriteId};
-#[doc(hidden)]
-pub use fingerprint::{Fingerprint, Fingerprinted};
+pub(crate) use fingerprint::{Fingerprint, Fingerprinted};
 pub use input::{Input, RequestId};
 pub use protocol::log::recovered::Recovered;
 pub use protocol::{Engine, WriteHold};
-pub use quiesce::host_heartbeats::{Beats, Silent, Tick};
+pub use quiesce::host_heartbeats::{HostHeartbeats, Silent, Tick};
 
 pub use crate::config::ValidConfig;
 

@@ -33,32 +33,43 @@ pub enum Fatal {
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
     /// A task of the node panicked, from a bug in this crate or in a trait implementation. A panic in `apply` names the entry.
-    /// A [conflict of histories](Self::history_conflict) stops the node in the same way.
     #[error("the node panicked: {0}")]
     Panicked(String),
+    /// The leader contradicts an entry that is committed here. Other nodes have lost data, and this one may have the only copy of
+    /// acknowledged writes, so keep its stores. See [the guide](crate::guide::failures#conflicting-histories).
+    #[error("{0}")]
+    HistoryConflict(String),
 }
 
-/// How the text of a panic begins if a leader has contradicted a committed entry.
-pub(crate) const HISTORY_CONFLICT: &str = "conflicting histories";
+/// Why a follower has stopped whose `leader` names an entry that contradicts one up to `committed`.
+pub(crate) fn contradiction(
+    leader: impl std::fmt::Display,
+    term: Term,
+    named: LogId,
+    committed: Index,
+) -> String {
+    format!(
+        "conflicting histories: node {leader} leads in term {term} and says that its log has {named}, which \
+         contradicts what is committed here, up to index {committed}. Keep this node's data: it may have \
+         acknowledged writes that the other nodes have lost"
+    )
+}
 
 /// Why a sole voter has stopped that lacks the committed entry `missed`.
 pub(crate) fn history_conflict(missed: LogId) -> String {
     format!(
-        "{HISTORY_CONFLICT}: this node has served as the only voter, but another leader of its cluster has committed {missed}, \
+        "conflicting histories: this node has served as the only voter, but another leader of its cluster has committed {missed}, \
          which it lacks. It has probably run on a copy from before the cluster grew. Keep its data, and replace it with an empty \
          node: it may have acknowledged writes that the other nodes have lost"
     )
 }
 
 impl Fatal {
-    /// The details, if the node has stopped because its leader contradicts an entry that is committed here.
-    ///
-    /// Other nodes have then lost data, and this one may have the only copy of acknowledged writes. Keep its
-    /// stores, and do not restart it: it may forget what was committed, and let the leader overwrite that.
+    /// The details, if this is a [`HistoryConflict`](Self::HistoryConflict).
     pub fn history_conflict(&self) -> Option<&str> {
         match self {
-            Self::Panicked(text) => text.starts_with(HISTORY_CONFLICT).then_some(text),
-            Self::Stopped | Self::LogStorage(_) | Self::StateMachine(_) => None,
+            Self::HistoryConflict(details) => Some(details),
+            Self::Stopped | Self::LogStorage(_) | Self::StateMachine(_) | Self::Panicked(_) => None,
         }
     }
 }

@@ -29,6 +29,7 @@ use crate::sync::clock::deadline_after;
 use crate::types::{Membership, TypeConfig};
 
 pub use host::HostExporter;
+pub(crate) use out::Exported;
 use out::{Out, ROLES, STANDINGS, flag, seconds};
 pub use series::{HOST_SERIES, SERIES, Series, SeriesKind};
 
@@ -60,8 +61,15 @@ pub struct MetricsExporter {
     leaders: BTreeSet<String>,
     members: BTreeSet<String>,
     zones: BTreeSet<String>,
-    has_diverged: Option<bool>,
-    clock_skew_ms: Option<i64>,
+}
+
+/// All that a [`MetricsWatch`] has.
+#[derive(Debug)]
+pub(crate) struct Sample<'a, C: TypeConfig> {
+    pub(crate) metrics: &'a RaftMetrics<C>,
+    pub(crate) health: Option<&'a Health<C>>,
+    pub(crate) has_diverged: Option<bool>,
+    pub(crate) clock_skew_ms: Option<i64>,
 }
 
 impl Default for MetricsExporter {
@@ -80,41 +88,35 @@ impl MetricsExporter {
             leaders: BTreeSet::new(),
             members: BTreeSet::new(),
             zones: BTreeSet::new(),
-            has_diverged: None,
-            clock_skew_ms: None,
         }
     }
 
-    /// Records the latest metrics of a node, and returns them.
+    /// Records the latest metrics of a node, and returns them. It adds to each counter what is new since any exporter has last read
+    /// that node, so counters go on when the node restarts within the process.
     pub fn record_latest<C: TypeConfig>(&mut self, watch: &MetricsWatch<C>) -> Arc<RaftMetrics<C>> {
-        let metrics = watch.latest();
-        self.record_all(&metrics, &watch.health(), watch.has_diverged(), watch.clock_skew_ms());
+        let (metrics, health) = (watch.latest(), watch.health());
+        let (has_diverged, clock_skew_ms) = (watch.has_diverged(), watch.clock_skew_ms());
+        let sample = Sample { metrics: &metrics, health: Some(&health), has_diverged, clock_skew_ms };
+        self.record_sample(&sample, Some(watch.exported()));
         metrics
     }
 
-    /// As [`record_latest`](Self::record_latest), given all that it reads from the watch. Not a stable API.
-    #[doc(hidden)]
-    pub fn record_all<C: TypeConfig>(
-        &mut self,
-        metrics: &RaftMetrics<C>,
-        health: &Health<C>,
-        has_diverged: Option<bool>,
-        clock_skew_ms: Option<i64>,
-    ) {
-        (self.has_diverged, self.clock_skew_ms) = (has_diverged, clock_skew_ms);
-        self.record_with(metrics, Some(health));
-    }
-
-    /// Records `metrics`. They lack [`health`](MetricsWatch::health), [`has_diverged`](MetricsWatch::has_diverged) and
-    /// [`clock_skew_ms`](MetricsWatch::clock_skew_ms), so prefer [`record_latest`](Self::record_latest).
+    /// Records `metrics`, and sets each counter to its total. They lack [`health`](MetricsWatch::health),
+    /// [`has_diverged`](MetricsWatch::has_diverged) and [`clock_skew_ms`](MetricsWatch::clock_skew_ms), so prefer
+    /// [`record_latest`](Self::record_latest).
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
-        self.record_with(metrics, None);
+        self.record_sample(&Sample { metrics, health: None, has_diverged: None, clock_skew_ms: None }, None);
     }
 
-    fn record_with<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>, health: Option<&Health<C>>) {
-        let out = Out { source: ("node", &metrics.id.to_string()) };
-        out.divergence(self.has_diverged);
-        out.clock_skew(self.clock_skew_ms);
+    pub(crate) fn record_sample<C: TypeConfig>(
+        &mut self,
+        sample: &Sample<'_, C>,
+        exported: Option<&Exported>,
+    ) {
+        let &Sample { metrics, health, has_diverged, clock_skew_ms } = sample;
+        let out = Out { source: ("node", &metrics.id.to_string()), exported };
+        out.divergence(has_diverged);
+        out.clock_skew(clock_skew_ms);
         out.own_health(health.map(Health::own));
         self.peers(&out, metrics, health);
         self.losses(&out, &metrics.membership.membership, health);
@@ -122,10 +124,8 @@ impl MetricsExporter {
         self.forget_former_members(metrics);
     }
 
-    /// Stops recording the nodes and zones that `metrics` no longer name. A recorder that starts each scrape empty calls it first, because it has
-    /// no series to reset. Not a stable API.
-    #[doc(hidden)]
-    pub fn forget_former_members<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
+    /// Stops recording the nodes and zones that `metrics` no longer name.
+    pub(crate) fn forget_former_members<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
         let membership = &metrics.membership.membership;
         let ids = membership.nodes().keys().chain(metrics.peers.keys()).chain(&metrics.leader);
         let (ids, zones) = (BTreeSet::from_iter(ids.map(ToString::to_string)), membership.zones());

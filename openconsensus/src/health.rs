@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::types::{Index, Membership, TypeConfig};
 
-pub use condition::PeerCondition;
+pub use condition::PeerStatus;
 pub use priority_wait::PriorityWait;
 
 /// Why a node is unhealthy. `Display` states the cause.
@@ -51,7 +51,7 @@ pub enum HealthFault {
     /// A snapshot build, a flush or the opening of a snapshot has not ended for
     /// [`snapshot_install_timeout_ms`](crate::Tuning::snapshot_install_timeout_ms),
     /// so its log cannot be purged, or it cannot catch a peer up. Or committed entries have waited for the opening for the stall
-    /// timeout. Its leader sees this as [`SnapshotFailing`](Self::SnapshotFailing), except for an opening for which no entry waits.
+    /// timeout. Its leader does not see an opening for which no entry waits.
     SnapshotStalled,
     /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
     InstallStalled,
@@ -184,8 +184,7 @@ impl fmt::Display for HealthFault {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct NodeHealth {
-    /// Its applied index. For a peer it is that of the latest report, and `None` without one: release 0.1.2 and earlier send
-    /// none.
+    /// Its applied index. For a peer it is that of the latest report, and `None` without one.
     pub applied: Option<Index>,
     /// The time from commit to apply: of the entries that it is applying, or else of the latest ones.
     pub apply_delay_ms: u64,
@@ -205,7 +204,7 @@ impl NodeHealth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health<C: TypeConfig> {
     pub(crate) own: NodeHealth,
-    pub(crate) peers: Vec<(C::NodeId, PeerCondition)>,
+    pub(crate) peers: Vec<(C::NodeId, PeerStatus)>,
     /// Set on a leader that knows its peers.
     pub(crate) membership: Option<Membership<C>>,
     /// A change is pending, so acknowledged writes may not satisfy the zone rule of `membership`.
@@ -229,7 +228,7 @@ impl<C: TypeConfig> Health<C> {
     }
 
     /// All that the leader knows of the peer `id`. `None` on other nodes, and for an unknown peer.
-    pub fn condition(&self, id: C::NodeId) -> Option<PeerCondition> {
+    pub fn condition(&self, id: C::NodeId) -> Option<PeerStatus> {
         self.peers.iter().find_map(|(peer, condition)| (*peer == id).then_some(*condition))
     }
 }

@@ -158,7 +158,7 @@ impl<C: TypeConfig> Host<C> {
         N: RaftNetwork<C>,
         G: Groups<C>,
     {
-        let config = config.validate()?.with_options(options.nodes);
+        let config = config.validate()?;
         let binding = Binding::current();
         let runtime = binding.bind(runtime);
         let waiting = Waiting::new(id, Arc::new(runtime.clone()), config.stall_timeout());

@@ -17,7 +17,7 @@
 //!
 //! | job | use |
 //! | --- | --- |
-//! | Change a setting | A [`Config`]: `Config { election_timeout_ms: 500, ..Config::default() }`. Few programs need [the others](guide::settings#where-settings-go) |
+//! | Change a setting | A [`Config`]: `Config { election_timeout_ms: 500, ..Config::default() }`. See [Settings](guide::settings) |
 //! | Open the stores | One call, which returns the log and the state machine: [that of your store](guide::state_machine#opening-a-supplied-store) |
 //! | Encode commands | `MessagePackCodec` |
 //! | Create a cluster | [`Raft::initialize`], or [`import_cluster`] if there is data already |
@@ -69,8 +69,7 @@
 
 mod codec;
 mod config;
-#[doc(hidden)]
-pub mod driver;
+mod driver;
 pub mod engine;
 mod entries;
 mod error;
@@ -79,8 +78,7 @@ pub mod export;
 pub mod guide;
 mod health;
 mod host;
-#[doc(hidden)]
-pub mod load;
+mod load;
 mod message;
 pub mod monitoring;
 mod network;
@@ -94,6 +92,8 @@ mod sync;
 mod testing;
 mod transport;
 mod types;
+#[doc(hidden)]
+pub mod unstable;
 pub mod wire;
 
 pub use anyerror::AnyError;
@@ -102,14 +102,12 @@ pub use codec::PostcardCodec;
 pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
-pub use config::{Config, NodeOptions, SnapshotPolicy, Tuning};
+pub use config::{Config, SnapshotPolicy, Tuning};
 pub use driver::repair::{
     LatestLog, WitnessReplay, import_cluster, latest_log, recover_cluster, recover_cluster_with,
     replay_witness_log, restore_cluster, restore_cluster_with,
 };
 pub use entries::Entries;
-#[doc(hidden)]
-pub use error::panic_message;
 pub use error::{
     ChangeMembershipError, CompareError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError,
     LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,
@@ -117,7 +115,7 @@ pub use error::{
 };
 pub use health::{Health, HealthFault};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
-pub use message::SnapshotMeta;
+pub use message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
 pub use monitoring::leadership::LeadershipEvent;
 pub use monitoring::metrics::{RaftMetrics, RoleName, Standing};
 pub use network::{NetworkError, RaftNetwork};
@@ -141,8 +139,6 @@ pub use storage::{
 pub use transport::byte_network::{ByteNetwork, ByteTransport};
 pub use transport::receiver::Receiver;
 pub use transport::request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
-#[doc(hidden)]
-pub use types::MembershipFields;
 pub use types::compare::{Comparison, NoDigest, StateDigest};
 pub use types::{
     ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, Index, LogId,
@@ -150,18 +146,3 @@ pub use types::{
     SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss, check_zone_name,
 };
 pub use wire::byte_form::ByteForm;
-
-// The documentation shows these in their modules. Programs may use either path.
-#[doc(hidden)]
-pub use engine::ValidConfig;
-#[doc(hidden)]
-pub use monitoring::{
-    ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, NodeHealth, PeerCondition,
-    PeerMetrics, ProgressName, QueueMetrics, ReadTimes, Stranger, WriteTimes,
-};
-#[doc(hidden)]
-pub use wire::{
-    AppendResult, Between, Body, Compare, DigestStatus, EncodedEntries, HostIdentity, InstallSnapshot,
-    InstallSnapshotResponse, Introduction, Message, ReceivedSnapshot, Recipient, Rest, SessionCommand,
-    SnapshotPart, TransferAnswer, TransferRefusal, VoteKind, WriteAnswer,
-};

@@ -1,4 +1,4 @@
-//! The two rules of load control, which a node and the client of a service share. Not a stable interface.
+//! The two rules of load control, which a node and the client of a service share.
 //!
 //! [`Rate`] decides how much work to admit, and [`Overload`] when to reject the work that has to wait.
 

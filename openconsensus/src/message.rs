@@ -3,42 +3,49 @@
 //! Messages, including responses, are one-way and may be lost, duplicated or reordered. Each carries its sender's term.
 //! Responses carry their request's id, and stale ones are dropped.
 
+mod clock;
 mod compare;
+mod health;
 pub(crate) mod host;
 mod quiesce;
 mod redacted;
-pub(crate) mod signal;
+pub(crate) mod rules;
+#[cfg(feature = "serde")]
+mod serde_form;
 mod snapshot;
 mod transfer;
 mod write;
 
 use crate::entries::Entries;
 use crate::error::ChangeMembershipError;
-use crate::types::{Condition, Index, Introduction, LogId, MembershipChange, Recipient, Term, TypeConfig};
+use crate::types::{
+    Condition, DeploymentId, Index, LogId, LogTime, MembershipChange, NodeIdentity, Recipient, Term,
+    TypeConfig,
+};
 
+pub use clock::VoterClock;
 pub use compare::{Compare, DigestStatus};
-pub use quiesce::Rest;
+pub use health::{HealthReport, Speed};
+pub use host::HostMessage;
+pub use quiesce::Quiesce;
 pub(crate) use redacted::Redacted;
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
-pub use transfer::{TransferAnswer, TransferRefusal};
-pub use write::WriteAnswer;
+pub use transfer::{TransferRejection, TransferStatus};
+pub use write::{WriteRejection, WriteResult};
+
+/// What each encoding says of a message from a release before 0.2.0.
+pub const OLD_PEER: &str = "the peer runs a release before 0.2.0, whose messages differ: stop all nodes, upgrade them, and start them again";
 
 /// A message between two nodes. The network knows its sender and receiver.
+///
+/// Its [byte form](crate::ByteForm) and its serde form are versioned. In the byte form, a node ignores the messages and fields that a
+/// later release adds.
 #[derive(Clone, Debug)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(
-    feature = "serde",
-    serde(bound(
-        serialize = "C::Command: serde::Serialize, C::NodeId: serde::Serialize, C::Node: serde::Serialize",
-        deserialize = "C::Command: serde::Deserialize<'de>, C::NodeId: serde::Deserialize<'de>, \
-                       C::Node: serde::Deserialize<'de>"
-    ))
-)]
 pub struct Message<C: TypeConfig> {
     /// The intended cluster and store. Any other rejects the message.
     pub recipient: Recipient,
     /// The sending and receiving nodes, if the network connects [hosts](crate::Host).
-    pub between: Option<Between<C>>,
+    pub route: Option<Route<C>>,
     /// The sender's current term. A pre-vote carries it too, and not the next term, in which the sender would campaign.
     pub term: Term,
     /// The payload.
@@ -55,8 +62,7 @@ pub struct Message<C: TypeConfig> {
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
-#[doc(alias = "Route")]
-pub struct Between<C: TypeConfig> {
+pub struct Route<C: TypeConfig> {
     /// The node that sends it.
     pub from: C::NodeId,
     /// The node that it is for.
@@ -96,6 +102,8 @@ pub enum Body<C: TypeConfig> {
         campaign: u64,
         /// Whether the vote is granted.
         granted: bool,
+        /// The voter's clocks, with a granted vote that is no pre-vote.
+        clock: Option<Box<VoterClock>>,
     },
     /// The leader's entries that follow `prev`; with no entries it asks whether `prev` matches.
     Append {
@@ -120,6 +128,8 @@ pub enum Body<C: TypeConfig> {
         /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is none or the
         /// leader no longer knows its term. A receiver that lacks this entry has lost data.
         matched: LogId,
+        /// The leader's [`HardState::forfeited_ms`](crate::HardState::forfeited_ms), which the receiver adopts.
+        forfeited_ms: u64,
     },
     /// The response to a `Heartbeat`.
     HeartbeatResponse {
@@ -130,20 +140,22 @@ pub enum Body<C: TypeConfig> {
         promise_ms: u64,
         /// The sender's election timeout, to which the leader adapts its heartbeats. 0 if unknown.
         election_timeout_ms: u64,
+        /// The sender's wall clock, if it has one.
+        wall: Option<LogTime>,
     },
     /// Announces the commit index when there is nothing else to send. Has no response.
     Commit {
         /// As in `Heartbeat`.
         commit: LogId,
     },
-    /// A follower's ReadIndex request (thesis 6.4). A new leader that lacks zones sends it to learn its predecessor's commit index.
+    /// A follower's ReadIndex request (thesis 6.4).
     ReadRequest {
         /// The request id, echoed in the response.
         read: u64,
         /// Whether the leader may use its lease instead of a heartbeat round.
         by_lease: bool,
     },
-    /// The response to a `ReadRequest`, or a [health report](Self::health_report).
+    /// The response to a `ReadRequest`.
     ReadResponse {
         /// As in the request.
         read: u64,
@@ -166,7 +178,14 @@ pub enum Body<C: TypeConfig> {
         /// As in the request.
         number: u64,
         /// Whether they were appended.
-        answer: WriteAnswer,
+        answer: WriteResult,
+    },
+    /// The leader has not appended a `WriteRequest`, for a reason that lasts.
+    WriteRejected {
+        /// As in the request.
+        number: u64,
+        /// Why.
+        rejection: Box<WriteRejection>,
     },
     /// A membership change forwarded to the leader.
     ChangeRequest {
@@ -181,8 +200,7 @@ pub enum Body<C: TypeConfig> {
     },
     /// The response to a `ChangeRequest`. The requester learns the outcome from its log.
     ChangeResponse {
-        /// As in the request. With the top bit set, it names a `WriteRequest`, and `answer` says why its schema version is rejected.
-        /// With the top 48 bits set, the message is a ping of release 0.1.5, and is ignored.
+        /// As in the request.
         number: u64,
         /// The first entry of the change, or why it was rejected.
         answer: Result<LogId, Box<ChangeMembershipError<C>>>,
@@ -191,46 +209,115 @@ pub enum Body<C: TypeConfig> {
     TimeoutNow,
     /// The target of a transfer cannot campaign now: it does not vote, its disk is stalled, or a snapshot is being installed.
     TimeoutNowDeclined,
-    /// A leadership transfer forwarded to the leader. From the leader, it invites the receiver to show that it could take over.
+    /// A leadership transfer forwarded to the leader.
     TransferRequest {
-        /// The request id, echoed in responses. The top bit marks a voter's own claim, by
-        /// [election priority](crate::TypeConfig::election_priority) or by invitation, which the leader may ignore.
+        /// The request id, echoed in responses.
         transfer: u64,
         /// The target; with `None` the leader chooses.
         target: Option<C::NodeId>,
     },
     /// A response to a `TransferRequest`. The new leader's messages signal completion.
     TransferResponse {
-        /// As in the request. 0 marks the leader's notice that a transfer has begun or was aborted, and a follower's acknowledgement of
-        /// the former.
+        /// As in the request.
         transfer: u64,
         /// The transfer's status.
-        answer: TransferAnswer<C>,
+        answer: TransferStatus<C>,
     },
-    /// Requests the identity of a node, which may belong to any cluster or none.
+    /// The leader has begun a transfer, so the receiver holds the writes that it would forward.
+    TransferBegun {
+        /// The target.
+        target: C::NodeId,
+    },
+    /// The response to a `TransferBegun`, once all writes that the sender has forwarded have their responses.
+    TransferDrained,
+    /// The leader has aborted its transfer, and remains the leader.
+    TransferAborted,
+    /// The leader invites the receiver to show in a trial election that the others could do without it.
+    TrialInvitation {
+        /// Whether the receiver should take over. Otherwise it only shows that the others could elect a successor.
+        is_to_lead: bool,
+    },
+    /// A follower tests its reach. The receiver responds if it accepts entries, and changes nothing.
+    TrialRequest {
+        /// The trial's id, echoed in the response.
+        trial: u64,
+    },
+    /// The response to a `TrialRequest`.
+    TrialResponse {
+        /// As in the request.
+        trial: u64,
+    },
+    /// A follower has passed a trial election, and asks the leader to make way. The leader may ignore that.
+    LeadershipClaim {
+        /// Whether it asks by its [election priority](crate::TypeConfig::election_priority), and not by invitation.
+        is_by_priority: bool,
+    },
+    /// A new leader that lacks zones asks for the commit index of its predecessor.
+    CommitQuery {
+        /// The request id, echoed in the response.
+        request_id: u64,
+    },
+    /// An earlier leader's response to a `CommitQuery`.
+    CommitQueryResponse {
+        /// As in the request.
+        request_id: u64,
+        /// The highest index that any earlier leader has committed.
+        index: Index,
+    },
+    /// A follower's health, for its leader.
+    Health(Box<HealthReport>),
+    /// The leader tells a voter which entries a lagging member still needs, in case that voter leads next.
+    NeededEntries {
+        /// The member needs the entries after this one. `None` withdraws the previous message.
+        after: Option<Index>,
+    },
+    /// A node whose store calls are long asks a peer for its `Speed`.
+    SpeedRequest {
+        /// Whether the peer must measure the fixed time of a call of `apply`.
+        needs_fixed_time: bool,
+    },
+    /// The response to a `SpeedRequest`.
+    Speed(Speed),
+    /// Requests the identity of a node, which may belong to any cluster or none. On a host, it is the invitation that opens the node.
     IdentityRequest {
         /// The request id, echoed in the response.
-        question: u64,
+        request_id: u64,
+        /// The deployment of the sender's host, or [`DeploymentId::NONE`].
+        deployment: DeploymentId,
+        /// What the application tells the invited host about the group: at most 256 bytes.
+        application_data: Vec<u8>,
     },
     /// The sender's identity, in response to an `IdentityRequest` or a misdirected message.
     IdentityResponse {
-        /// As in the request; 0 if unsolicited.
-        question: u64,
+        /// As in the request. `None` in response to a misdirected message.
+        request_id: Option<u64>,
         /// The identity.
-        who: Introduction,
+        who: Box<NodeIdentity>,
+        /// The deployment of the sender's host, or [`DeploymentId::NONE`].
+        deployment: DeploymentId,
     },
-    /// Tells a node that a committed membership has removed it, in response to its vote request or wake-up message.
+    /// A member that never campaigns has lost its leader, and asks whether it was removed.
+    RemovalQuery,
+    /// Tells a node that a committed membership has removed it, in response to its `VoteRequest` or `RemovalQuery`.
     Removed {
-        /// As in the vote request, and ignored once that campaign has ended. 0 in response to a wake-up message. `u64::MAX` means that
-        /// the node has never been a member, and that `membership` is the sender's last committed entry.
-        campaign: u64,
+        /// As in the vote request, and ignored once that campaign has ended. `None` in response to a query.
+        campaign: Option<u64>,
         /// The entry of the membership.
         membership: LogId,
     },
-    /// A quiescence message or host heartbeat.
-    Rest(Rest),
+    /// Follows a `Removed` if the receiver has never been a member: the entry that added it may have been discarded.
+    AdditionDiscarded {
+        /// The sender's last committed entry.
+        last: LogId,
+    },
+    /// A message of the quiescence protocol.
+    Quiesce(Quiesce),
+    /// A message between hosts. It belongs to no group, and so has no recipient, route or term.
+    Host(Box<HostMessage>),
     /// A message of a replica comparison.
     Compare(Box<Compare>),
+    /// A message of a later release, decoded from the byte form. A node ignores it.
+    Unknown,
 }
 
 /// The kind of a vote request.
@@ -252,7 +339,7 @@ pub enum AppendResult {
     /// The receiver's log durably matches the leader's up to `matched`.
     Matched {
         /// The request's `prev.index` plus its number of entries, or the last entry that the receiver has purged if
-        /// that is higher. Releases before 0.1.5 report their commit index instead.
+        /// that is higher.
         matched: Index,
     },
     /// The receiver has no entry `prev`.
@@ -267,56 +354,14 @@ pub enum AppendResult {
     StaleTerm,
 }
 
-/// The highest valid term or index. At a billion per second, reaching it takes almost 300 years. A higher value comes
-/// from a faulty peer, and counting on from it could overflow.
-const NUMBER_MAX: u64 = u64::MAX / 2;
-
-/// The most terms that a member can have missed: 13 years of elections every 100 ms. A node that adopted a term further
-/// ahead would depose its leader, and spread that term through the cluster.
-pub(crate) const TERM_LEAP_MAX: u64 = 1 << 32;
-
-/// Whether a node in the term `own` could receive `term` from its own cluster.
-fn is_in_reach(own: Term, term: Term) -> bool {
-    term <= own.saturating_add(TERM_LEAP_MAX)
-}
-
-/// Whether all these terms and indexes are in the valid range.
-fn are_possible(numbers: &[u64]) -> bool {
-    numbers.iter().all(|number| *number <= NUMBER_MAX)
-}
-
-fn is_possible(id: LogId) -> bool {
-    are_possible(&[id.term, id.index])
-}
-
 impl<C: TypeConfig> Body<C> {
-    /// Whether only a leader or a candidate sends this message.
-    pub(crate) fn is_from_leader_or_candidate(&self) -> bool {
-        match self {
-            Self::VoteRequest { .. }
-            | Self::Append { .. }
-            | Self::Heartbeat { .. }
-            | Self::Commit { .. }
-            | Self::TimeoutNow
-            | Self::Rest(Rest::Offered { .. }) => true,
-            Self::VoteResponse { .. }
-            | Self::AppendResponse { .. }
-            | Self::HeartbeatResponse { .. }
-            | Self::ReadRequest { .. }
-            | Self::ReadResponse { .. }
-            | Self::WriteRequest { .. }
-            | Self::WriteResponse { .. }
-            | Self::ChangeRequest { .. }
-            | Self::ChangeResponse { .. }
-            | Self::TimeoutNowDeclined
-            | Self::TransferRequest { .. }
-            | Self::TransferResponse { .. }
-            | Self::IdentityRequest { .. }
-            | Self::IdentityResponse { .. }
-            | Self::Removed { .. }
-            | Self::Rest(_)
-            | Self::Compare(_) => false,
-        }
+    /// The entries or commands that it carries.
+    #[inline]
+    pub(crate) fn entries(&self) -> Option<&Entries<C>> {
+        let (Self::Append { entries, .. } | Self::WriteRequest { commands: entries, .. }) = self else {
+            return None;
+        };
+        Some(entries)
     }
 }
 
@@ -324,53 +369,7 @@ impl<C: TypeConfig> Message<C> {
     /// Creates a message without a recipient, which the [`Engine`](crate::engine::Engine) fills in.
     #[inline]
     pub fn new(term: Term, body: Body<C>) -> Self {
-        Self { recipient: Recipient::default(), between: None, term, body }
-    }
-
-    /// Whether a correct peer could send this to a node in the term `own`: its terms and indexes are in range, and
-    /// consistent with each other.
-    #[inline(always)]
-    pub(crate) fn is_possible(&self, own: Term) -> bool {
-        let is_body_possible = match &self.body {
-            Body::VoteRequest { last, .. } => is_possible(*last),
-            Body::Append { prev, entries, commit } => {
-                let first_fits = entries.first().is_none_or(|first| {
-                    first.index.checked_sub(1) == Some(prev.index) && prev.term <= first.term
-                });
-                let last = entries.last().unwrap_or(*prev);
-                first_fits && last.term <= self.term && is_possible(last) && are_possible(&[*commit])
-            }
-            Body::AppendResponse { result: AppendResult::Matched { matched } } => are_possible(&[*matched]),
-            Body::AppendResponse { result: AppendResult::Conflict { rejected, hint } } => {
-                are_possible(&[*rejected]) && is_possible(*hint)
-            }
-            Body::Heartbeat { commit, matched, .. } => is_possible(*commit) && is_possible(*matched),
-            Body::Commit { commit } => is_possible(*commit),
-            Body::ReadResponse { index, .. } => are_possible(&[*index]),
-            Body::WriteResponse { answer: WriteAnswer::Appended { first }, .. }
-            | Body::ChangeResponse { answer: Ok(first), .. } => {
-                first.term == self.term && is_possible(*first)
-            }
-            Body::Removed { membership, .. } => is_possible(*membership),
-            Body::Rest(Rest::Offered { last, .. } | Rest::Begun { last, .. }) => is_possible(*last),
-            Body::VoteResponse { .. }
-            | Body::AppendResponse { result: AppendResult::StaleTerm }
-            | Body::HeartbeatResponse { .. }
-            | Body::ReadRequest { .. }
-            | Body::WriteRequest { .. }
-            | Body::WriteResponse { .. }
-            | Body::ChangeRequest { .. }
-            | Body::ChangeResponse { .. }
-            | Body::TimeoutNow
-            | Body::TimeoutNowDeclined
-            | Body::TransferRequest { .. }
-            | Body::TransferResponse { .. }
-            | Body::IdentityRequest { .. }
-            | Body::IdentityResponse { .. }
-            | Body::Rest(Rest::Over | Rest::Beat { .. })
-            | Body::Compare(_) => true,
-        };
-        are_possible(&[self.term]) && is_in_reach(own, self.term) && is_body_possible
+        Self { recipient: Recipient::default(), route: None, term, body }
     }
 
     /// Whether this response must return by the route of its request, not to the address in the membership. An identity
@@ -390,12 +389,7 @@ impl<C: TypeConfig> Message<C> {
     /// Whether it may be large. A transport should let other messages overtake it, and preserve order within each
     /// class.
     pub fn is_bulk(&self) -> bool {
-        match &self.body {
-            Body::Append { .. } | Body::WriteRequest { .. } | Body::ChangeRequest { .. } => true,
-            // It is small, but the appends that follow it must not overtake it.
-            Body::Compare(message) => matches!(**message, Compare::Request { .. }),
-            _ => false,
-        }
+        self.body.rules().is_bulk
     }
 
     /// The size of a message without its entries, for byte limits.
@@ -403,12 +397,7 @@ impl<C: TypeConfig> Message<C> {
 
     /// The message's size for byte limits.
     pub fn size_bytes(&self) -> u64 {
-        let entries = match &self.body {
-            Body::Append { entries, .. } | Body::WriteRequest { commands: entries, .. } => {
-                entries.size_bytes()
-            }
-            _ => 0,
-        };
+        let entries = self.body.entries().map_or(0, Entries::size_bytes);
         Self::OVERHEAD_BYTES + entries
     }
 }

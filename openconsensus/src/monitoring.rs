@@ -9,6 +9,6 @@ pub(crate) mod retype;
 
 pub use self::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
-    QueueMetrics, ReadTimes, Stranger, WriteTimes,
+    QueueMetrics, ReadTimes, RejectedSender, WriteTimes,
 };
-pub use crate::health::{NodeHealth, PeerCondition, PriorityWait};
+pub use crate::health::{NodeHealth, PeerStatus, PriorityWait};

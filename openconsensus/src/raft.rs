@@ -3,7 +3,6 @@
 mod admin;
 mod alone;
 mod compare;
-mod deprecated;
 mod leadership;
 pub(crate) mod members;
 mod read;
@@ -19,7 +18,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use crate::config::{Config, NodeOptions};
+use crate::config::Config;
 use crate::driver::{self, Event, Shared};
 use crate::engine::Input;
 use crate::error::{Fatal, StartError};
@@ -85,30 +84,7 @@ impl<C: TypeConfig> Raft<C> {
         L: RaftLogStorage<C>,
         S: RaftStateMachine<C>,
     {
-        Self::start_with(id, config, runtime, network, log, state_machine, NodeOptions::default()).await
-    }
-
-    /// Like [`start`](Self::start), with options.
-    ///
-    /// # Errors
-    ///
-    /// As for `start`.
-    pub async fn start_with<R, N, L, S>(
-        id: C::NodeId,
-        config: Config,
-        runtime: R,
-        network: N,
-        log: L,
-        state_machine: S,
-        options: NodeOptions,
-    ) -> Result<Self, StartError>
-    where
-        R: AsyncRuntime,
-        N: RaftNetwork<C>,
-        L: RaftLogStorage<C>,
-        S: RaftStateMachine<C>,
-    {
-        let config = config.validate()?.with_options(options);
+        let config = config.validate()?;
         let (binding, stores) = (Binding::current(), (log, state_machine));
         let shared = driver::start_standalone(id, config, binding.bind(runtime), network, stores).await?;
         Ok(Self::new(shared, binding))

@@ -133,7 +133,7 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     fn command_guard(&self) -> Option<CommandGuard<C>>;
 
     /// A gauge of the free space on this store's disk, from which the node derives the default of
-    /// [`log_hold_bytes_max`](crate::NodeOptions::log_hold_bytes_max). Called once, at start; update the gauge as the log grows and
+    /// [`log_hold_bytes_max`](crate::Tuning::log_hold_bytes_max). Called once, at start; update the gauge as the log grows and
     /// shrinks. With the default, `None`, the limit follows from the configuration. A wrapper should forward it.
     fn free_space(&self) -> Option<FreeSpace> {
         None

@@ -37,7 +37,7 @@ pub use commands::{Commands, Condition};
 pub use entry::{Entry, Payload};
 pub use hard_state::HardState;
 pub(crate) use identity::mixed;
-pub use identity::{ClusterId, DeploymentId, HostIdentity, Introduction, Recipient, StoreId};
+pub use identity::{ClusterId, DeploymentId, HostIdentity, NodeIdentity, Recipient, StoreId};
 pub use ids::{GroupId, Index, LogId, Term};
 pub use log_time::{LogTime, Stamp};
 pub use membership::{

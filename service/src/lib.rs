@@ -44,7 +44,7 @@ pub use client::{
 };
 pub use node::{Leader, Node, NodeBuilder, NodeHandle, Service};
 pub use openconsensus::{
-    Config, Freshness, LogId, LogTime, NodeOptions, RemovedField, Schema, Stamp, Tuning, WriteError,
+    Config, Freshness, LogId, LogTime, RemovedField, Schema, SnapshotPolicy, Stamp, Tuning, WriteError,
 };
 pub use openconsensus_network_grpc::Services;
 #[cfg(feature = "tls")]

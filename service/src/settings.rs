@@ -20,11 +20,10 @@ pub struct ConfigArgs {
     /// The heartbeat interval. Default: a fifth of the election timeout
     #[cfg_attr(feature = "cli", arg(long, value_name = "MS"))]
     heartbeat_interval_ms: Option<u64>,
-    /// Compact the log, by a snapshot or a flush, after this many entries; 0 disables this trigger. If you set it, see `--snapshot-policy`
+    /// Compact the log, by a snapshot or a flush, after this many entries; 0 disables this trigger
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after, value_name = "ENTRIES"))]
     snapshot_after: u64,
-    /// Compact the log after this many bytes of entries, and retain at most as many that are compacted; 0 for no limit.
-    /// If you set it, see `--snapshot-policy`
+    /// Compact the log after this many bytes of entries, and retain at most as many that are compacted; 0 for no limit
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after_bytes, value_name = "BYTES"))]
     snapshot_after_bytes: u64,
     /// Entries to retain although a snapshot covers them
@@ -64,22 +63,7 @@ fn default_apply_entries() -> u64 {
 
 impl Default for ConfigArgs {
     fn default() -> Self {
-        let library = Config::default();
-        Self {
-            election_timeout_ms: 150,
-            heartbeat_interval_ms: None,
-            snapshot_after: library.snapshot_after_entries.unwrap_or(0),
-            snapshot_after_bytes: library.snapshot_after_bytes.unwrap_or(0),
-            log_keep_entries: 10_000,
-            log_hold_entries: 1_000_000,
-            command_bytes: 4 << 20,
-            uncommitted_bytes: 64 << 20,
-            apply_entries: default_apply_entries(),
-            promotion_lag: 1000,
-            read_timeout_ms: 5000,
-            write_stall_timeout_ms: Tuning::default().write_stall_timeout_ms,
-            lease_drift_ppm: None,
-        }
+        Self::of(&Config::default())
     }
 }
 

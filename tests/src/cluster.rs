@@ -317,13 +317,6 @@ impl Cluster {
         eventually("a leader", || self.find_leader(ids).ok_or_else(|| self.clone())).await
     }
 
-    /// Waits until a running node other than `old` leads.
-    #[deprecated(note = "use `elect_instead_of`, which does not wait for an election timeout")]
-    pub async fn leader_other_than(&self, old: u64) -> u64 {
-        let ids: Vec<u64> = self.running().into_iter().filter(|id| *id != old).collect();
-        self.leader_among(&ids).await
-    }
-
     /// Elects a successor to the crashed or partitioned leader `old`, without waiting for an election timeout.
     pub async fn elect_instead_of(&self, old: u64) -> u64 {
         let ids: Vec<u64> = self.running().into_iter().filter(|id| *id != old).collect();

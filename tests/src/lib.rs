@@ -52,9 +52,6 @@ mod runtime;
 pub mod scenario;
 mod scoped;
 #[cfg(feature = "simulators")]
-#[doc(hidden)]
-pub mod signal;
-#[cfg(feature = "simulators")]
 pub mod sim_runtime;
 #[cfg(feature = "simulators")]
 #[doc(hidden)]

@@ -44,5 +44,5 @@ pub fn catch<R>(run: impl FnOnce() -> R) -> Result<R, Caught> {
 
 /// Extracts the message from a panic payload.
 pub fn text_of(panic: &(dyn Any + Send)) -> String {
-    openconsensus::panic_message(panic).unwrap_or("a panic without a message").to_owned()
+    openconsensus::unstable::panic_message(panic).unwrap_or("a panic without a message").to_owned()
 }

@@ -42,6 +42,7 @@ mod lasting;
 mod layout;
 mod limits;
 mod log_time;
+mod lost_reports;
 mod messages;
 mod minimise;
 mod monitor;
@@ -51,7 +52,6 @@ mod planner;
 mod priority;
 mod promise;
 mod quiescence;
-mod releases;
 mod run;
 mod sabotage;
 mod stores;
@@ -69,11 +69,3 @@ pub use priority::failover_times;
 pub use run::{Run, Violation, replay, run};
 pub use sabotage::Sabotage;
 pub use trace::{Sight, Trace};
-
-/// An ordinary seed.
-#[deprecated(note = "any seed may draw election priorities")]
-pub const PRIORITY_SEEDS: u64 = 1_000_000_000;
-
-/// An ordinary seed.
-#[deprecated(note = "any seed may draw lasting faults")]
-pub const LASTING_FAULT_SEEDS: u64 = 2_000_000_000;

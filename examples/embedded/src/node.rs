@@ -8,7 +8,7 @@ use openconsensus::engine::{Apply, Effects, Engine, Input, LogWrite, Recovered, 
 use openconsensus::engine::{SnapshotEffect, SnapshotId};
 use openconsensus::{
     AppliedState, ApplyBatch, Config, Entries, HardState, Index, InstallSnapshot, InstallSnapshotResponse,
-    LogId, Message, SnapshotMeta, StoreId, Tuning, TypeConfig,
+    LogId, Message, SnapshotMeta, SnapshotPolicy, StoreId, Tuning, TypeConfig,
 };
 
 /// What is replicated: numbers to add.
@@ -93,6 +93,7 @@ impl Node {
         let (hard_state, applied) = (disk.hard_state, state.applied.clone());
         let found = Recovered { hard_state, applied, snapshot, ..Recovered::empty(id, seed) };
         let config = Config {
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_entries: Some(30),
             log_keep_entries: 5,
             tuning: Tuning { log_hold_entries_max: 5, ..Tuning::default() },

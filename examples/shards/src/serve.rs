@@ -8,9 +8,7 @@ use crate::cli::TlsArgs;
 use clap::Args;
 use cli_common::outcome::{Exit, Failure, Result};
 use cli_common::signals::Signals;
-use openconsensus::{
-    AsyncRuntime, Config, Host, HostOptions, NodeOptions, PostcardCodec, TokioRuntime, Tuning,
-};
+use openconsensus::{AsyncRuntime, Config, Host, HostOptions, PostcardCodec, TokioRuntime, Tuning};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
 use openconsensus_service::cli::parse_seconds;
 use openconsensus_service::unstable::address::parse_detour;
@@ -213,8 +211,7 @@ async fn start_host<L: Logs>(
         overrides.get(current.as_deref().unwrap_or(listed)).cloned().or(current)
     });
     let Identity { store, deployment } = replicas.store().identify(Identity::new(&TokioRuntime)).await?;
-    let nodes = args.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
-    let options = HostOptions::default().store(store).deployment(deployment.unwrap_or_default()).nodes(nodes);
+    let options = HostOptions::default().store(store).deployment(deployment.unwrap_or_default());
     let host = Host::start_with(
         args.id,
         raft_config(args),
@@ -233,6 +230,7 @@ fn raft_config(args: &ServeArgs) -> Config {
         transfer_timeout_ms: defaults.transfer_timeout_ms.max(election_timeout_ms),
         write_outcome_timeout_ms: defaults.write_outcome_timeout_ms.max(4 * election_timeout_ms),
         read_timeout_ms: defaults.read_timeout_ms.max(4 * election_timeout_ms),
+        log_hold_bytes_max: args.log_hold_bytes,
         ..defaults
     };
     Config {

@@ -130,7 +130,7 @@ impl<C: TypeConfig> Drop for Call<C> {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, StreamExt};
-    use openconsensus::Body;
+    use openconsensus::wire::Body;
 
     use super::*;
     use crate::testing::Text;
@@ -161,7 +161,14 @@ mod tests {
         let (mut foreign, mut responses) = calls.begin(1, 8, Lane::Urgent);
         assert!(member.replaced().now_or_never().is_none());
         assert!(foreign.wait_for_previous().now_or_never().is_some());
-        let response = [Message::new(0, Body::IdentityResponse { question: 5, who: Default::default() })];
+        let response = [Message::new(
+            0,
+            Body::IdentityResponse {
+                request_id: Some(5),
+                who: Default::default(),
+                deployment: Default::default(),
+            },
+        )];
         (0..1000).for_each(|_| calls.respond(1, &response));
         calls.respond(2, &response);
         assert!(matches!(responses.next().now_or_never(), Some(Some(_))));

@@ -8,9 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{Stream, StreamExt, future, stream};
-use openconsensus::{EntryCodec, InstallSnapshot, Message, Receiver, SnapshotPart, TypeConfig};
-use prost::Message as _;
+use openconsensus::unstable::BatchWriter;
+use openconsensus::wire::SnapshotPart;
+use openconsensus::{ByteForm, EntryCodec, InstallSnapshot, Receiver, TypeConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -21,8 +23,8 @@ use crate::connection::keepalive;
 use crate::network::Shared;
 use crate::proto::raft_server::{Raft, RaftServer};
 use crate::proto::{
-    Batch, Hello, InstallSnapshotRequest, InstallSnapshotResponse, MessagesRequest, MessagesResponse,
-    RaftMessage, Welcome, install_snapshot_request, messages_request,
+    Hello, InstallSnapshotRequest, InstallSnapshotResponse, MessagesRequest, MessagesResponse, Welcome,
+    install_snapshot_request, messages_request,
 };
 use crate::receive::admission::Caller;
 use crate::receive::calls::Call;
@@ -219,7 +221,10 @@ impl<C: TypeConfig> Inner<C> {
             };
             let Some(request) = request else { return Ok(()) };
             let messages = unpack(request, self.shared.local.config.message_bytes_max_usize())
-                .and_then(|messages| decode::<C, K>(peer, messages))
+                .and_then(|batch| {
+                    let messages = peer.undecodable.decode::<C, K>(batch);
+                    messages.map_err(|error| format!("a message cannot be decoded: {error}"))
+                })
                 .map_err(|reason| Status::invalid_argument(format!("from node {}: {reason}", peer.id)))?;
             peer.on_message_received();
             let receiver = self.receiver()?;
@@ -263,39 +268,15 @@ impl<C: TypeConfig> Inner<C> {
     }
 }
 
-/// The messages of a request. A compressed one may expand to `bytes_max`.
-fn unpack(request: MessagesRequest, bytes_max: usize) -> Result<Vec<RaftMessage>, String> {
-    let batch = |request: MessagesRequest| match request.kind {
-        Some(messages_request::Kind::Batch(Batch { messages })) => Ok(messages),
-        _ => Err("after the first request only batches may follow".to_owned()),
-    };
-    let messages = batch(request)?;
-    if let [only] = &messages[..]
-        && let Some(frame) = only.compressed()
-    {
-        let request = MessagesRequest::decode(compression::decompress(&frame, bytes_max)?);
-        return batch(request.map_err(|error| format!("a compressed request cannot be decoded: {error}"))?);
-    }
-    Ok(messages)
-}
-
-fn decode<C: TypeConfig, K: EntryCodec<C>>(
-    peer: &Routes<C>,
-    messages: Vec<RaftMessage>,
-) -> Result<Vec<Message<C>>, String> {
-    // Only large entries may keep the request's buffer, so only they need its size.
-    let has_large = messages.iter().any(RaftMessage::has_large_entries);
-    let bytes = if has_large { messages.iter().map(RaftMessage::encoded_len).sum() } else { usize::MAX };
-    let mut decoded = Vec::with_capacity(messages.len());
-    for mut message in messages {
-        message.detach_entries(bytes);
-        match peer.undecodable.decode::<C, K>(message) {
-            Ok(Some(message)) => decoded.push(message),
-            Ok(None) => {}
-            Err(error) => return Err(format!("a message cannot be decoded: {error}")),
+/// The batch of a request. A compressed one may expand to `bytes_max`.
+fn unpack(request: MessagesRequest, bytes_max: usize) -> Result<Bytes, String> {
+    match request.kind {
+        Some(messages_request::Kind::Batch(batch)) => Ok(batch),
+        Some(messages_request::Kind::CompressedBatch(frame)) => compression::decompress(&frame, bytes_max),
+        Some(messages_request::Kind::Start(_)) | None => {
+            Err("after the first request only batches may follow".to_owned())
         }
     }
-    Ok(decoded)
 }
 
 /// Checks that the snapshot's leader is the sending peer or, under Multi-Raft, a node on that host.
@@ -331,7 +312,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         peer.on_message_received();
         let (call, outbound) = inner.shared.calls.begin(peer.id, process, lane);
         let welcome = Welcome { message_bytes_max: inner.shared.local.config.message_bytes_max };
-        let welcome = MessagesResponse { welcome: Some(welcome), message: None };
+        let welcome = MessagesResponse { welcome: Some(welcome), batch: Bytes::new() };
         let (open, closed) = oneshot::channel::<()>();
         let keepalives =
             keepalive::requested(&metadata).map(|()| Ok(MessagesResponse::default())).take_until(closed);
@@ -354,9 +335,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         });
         let end = delivering.filter_map(|end| future::ready(end.err().map(Err)));
         let outbound = outbound.map(|message| {
-            let message =
-                RaftMessage::new::<C, K>(&message).map_err(|error| Status::internal(error.to_string()))?;
-            Ok(MessagesResponse { welcome: None, message: Some(message) })
+            let mut batch = Vec::new();
+            let pushed = BatchWriter::default().push::<C, K>(&message, &mut batch);
+            pushed.map_err(|error| Status::internal(error.to_string()))?;
+            Ok(MessagesResponse { welcome: None, batch: batch.into() })
         });
         // Both streams end with the call.
         let outbound = stream::select(outbound, keepalives);
@@ -375,19 +357,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
             return Err(Status::invalid_argument("the first request of a call must introduce its sender"));
         };
         let peer = self.accept_peer(start.hello, &metadata, &connection)?;
-        let meta = start
-            .meta
-            .ok_or_else(|| Status::invalid_argument("the first request must carry the snapshot metadata"))?;
-        let request: InstallSnapshot<C> = meta
-            .into_request::<C, K>()
+        let request = InstallSnapshot::<C>::from_bytes::<K>(start.request)
             .map_err(|error| Status::invalid_argument(format!("the request cannot be decoded: {error}")))?;
         check_leader::<C>(peer.id, request.leader)?;
         Caller::mark_as_peer(&connection);
         peer.on_message_received();
 
-        let SnapshotPart { start, is_question, .. } = request.part;
+        let SnapshotPart { start, is_offset_probe, .. } = request.part;
         let expected_bytes =
-            request.meta.size_bytes.map(|size| if is_question { 0 } else { size.saturating_sub(start) });
+            request.meta.size_bytes.map(|size| if is_offset_probe { 0 } else { size.saturating_sub(start) });
         let decompressed_max =
             compression::is_announced(&metadata).then(|| self.config().message_bytes_max_usize());
         let (incoming, failure) =
@@ -401,7 +379,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Raft for GrpcService<C, K> {
         if let (None, None, Some(status)) = (response.installed, response.received, failure.status()) {
             return Err(status);
         }
-        Ok(Response::new(response.into()))
+        let response =
+            ByteForm::<C>::to_bytes::<K>(&response).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(InstallSnapshotResponse { response: response.into() }))
     }
 }
 

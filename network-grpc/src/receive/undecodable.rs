@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use openconsensus::{CodecError, Entries, EntryCodec, Message, Term, TypeConfig};
+use openconsensus::unstable::{BatchReader, RawMessage};
+use openconsensus::{ClusterId, CodecError, Entries, EntryCodec, GroupId, Message, Term, TypeConfig};
 
-use crate::proto::{RaftMessage, raft_message};
+use crate::send::frames::LARGE_BYTES;
 
 /// The response metadata that tells a leader why its messages are dropped.
 pub(crate) const REASON_KEY: &str = "openconsensus-undecodable-bin";
@@ -24,7 +25,7 @@ const REASON_CHARS_MAX: usize = 300;
 pub(crate) struct Undecodable(Mutex<Failures>);
 
 /// The cluster id and the group: a node of another cluster may have the peer's id.
-type Group = [u64; 3];
+type Group = (ClusterId, GroupId);
 
 #[derive(Debug, Default)]
 struct Failures {
@@ -35,30 +36,34 @@ struct Failures {
 }
 
 impl Undecodable {
-    /// Decodes a message, or returns `None` if it is dropped.
+    /// Decodes the messages of a batch, except those that are dropped.
     pub(crate) fn decode<C: TypeConfig, K: EntryCodec<C>>(
         &self,
-        message: RaftMessage,
-    ) -> Result<Option<Message<C>>, CodecError> {
-        let (store, term) = (message.recipient.unwrap_or_default(), message.term);
-        let group = [store.cluster_high, store.cluster_low, store.group];
-        if self.drops(group, term) {
-            return Ok(None);
+        batch: Bytes,
+    ) -> Result<Vec<Message<C>>, CodecError> {
+        let (batch_bytes, drops_some) = (batch.len(), !self.lock().confirmed.is_empty());
+        let mut messages = Vec::new();
+        for message in BatchReader::new(batch) {
+            let mut message = message?;
+            if drops_some && self.drops(&message) {
+                continue;
+            }
+            let bytes = message.shared_bytes();
+            if bytes == 0 {
+                messages.push(message.decode::<C, K>()?);
+                continue;
+            }
+            // Decoded entries keep their bytes, and a single one would pin the whole batch. Copying takes 4 us per 32 KiB, a
+            // twentieth of the cost of receiving small entries. For a MiB it would be a tenth, so large entries are not copied.
+            let original = if LARGE_BYTES <= bytes && batch_bytes - bytes <= bytes / 8 {
+                message.clone()
+            } else {
+                message.detach()
+            };
+            messages
+                .push(message.decode::<C, K>().inspect_err(|error| self.record::<C, K>(original, error))?);
         }
-        let Some(raft_message::Body::Append(append)) = &message.body else {
-            return message.into_message::<C, K>().map(Some);
-        };
-        let records = match &append.entries[..] {
-            [only] => only.clone(),
-            parts => parts.concat().into(),
-        };
-        let decoded = message.into_message::<C, K>();
-        if let Err(error) = &decoded
-            && let Some(record) = first_undecodable::<C, K>(records)
-        {
-            self.record(group, term, crc32fast::hash(&record), error);
-        }
-        decoded.map(Some)
+        Ok(messages)
     }
 
     /// Why messages of the peer are dropped, if any are.
@@ -66,7 +71,8 @@ impl Undecodable {
         self.lock().confirmed.values().next().map(|(_, reason)| reason.clone())
     }
 
-    fn drops(&self, group: Group, term: Term) -> bool {
+    fn drops(&self, message: &RawMessage) -> bool {
+        let (group, term) = ((message.recipient.cluster, message.recipient.group), message.term);
         let confirmed = &mut self.lock().confirmed;
         let Some(&(failed_in, _)) = confirmed.get(&group) else { return false };
         if failed_in < term {
@@ -75,7 +81,10 @@ impl Undecodable {
         failed_in == term
     }
 
-    fn record(&self, group: Group, term: Term, checksum: u32, error: &CodecError) {
+    fn record<C: TypeConfig, K: EntryCodec<C>>(&self, message: RawMessage, error: &CodecError) {
+        let (group, term) = ((message.recipient.cluster, message.recipient.group), message.term);
+        let Some(record) = message.records::<C, K>().and_then(first_undecodable::<C, K>) else { return };
+        let checksum = crc32fast::hash(&record);
         let Failures { suspected, confirmed } = &mut *self.lock();
         if suspected.remove(&group) == Some(checksum) {
             confirmed.insert(group, (term, error.0.chars().take(REASON_CHARS_MAX).collect()));
@@ -89,7 +98,7 @@ impl Undecodable {
     }
 }
 
-/// The first complete record that the codec rejects. See [`EncodedEntries`](openconsensus::EncodedEntries) for the framing.
+/// The first complete record that the codec rejects. See [`EncodedEntries`](openconsensus::wire::EncodedEntries) for the framing.
 fn first_undecodable<C: TypeConfig, K: EntryCodec<C>>(mut records: Bytes) -> Option<Bytes> {
     let next = || {
         let length = (u32::from_le_bytes(*records.first_chunk()?) as usize).checked_add(4)?;
@@ -100,26 +109,30 @@ fn first_undecodable<C: TypeConfig, K: EntryCodec<C>>(mut records: Bytes) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use openconsensus::PostcardCodec;
+    use openconsensus::unstable::BatchWriter;
+    use openconsensus::wire::Body;
+    use openconsensus::{Entry, LogId, Payload, PostcardCodec};
 
     use super::*;
-    use crate::proto;
     use crate::testing::Text;
 
     #[test]
     fn repeated_failure_drops_messages_of_its_group_and_term() {
         let peer = Undecodable::default();
         let delivers = |group, term, body| {
-            let recipient = Some(proto::Store { group, ..Default::default() });
-            let message = RaftMessage { term, recipient, body: Some(body), ..Default::default() };
-            peer.decode::<Text, PostcardCodec>(message).is_ok_and(|message| message.is_some())
+            let (mut message, mut batch) = (Message::<Text>::new(term, body), Vec::new());
+            message.recipient.group = group;
+            BatchWriter::default().push::<Text, PostcardCodec>(&message, &mut batch).unwrap();
+            // A command then ends in a byte that is no UTF-8.
+            if let Body::Append { .. } = message.body {
+                *batch.last_mut().unwrap() = 0xff;
+            }
+            peer.decode::<Text, PostcardCodec>(batch.into()).is_ok_and(|messages| !messages.is_empty())
         };
-        let heartbeat = || raft_message::Body::Heartbeat(Default::default());
+        let heartbeat = || Body::Commit { commit: LogId::ZERO };
         let garbage = || {
-            raft_message::Body::Append(proto::Append {
-                entries: vec!["\x01\0\0\0?".into()],
-                ..Default::default()
-            })
+            let entries = vec![Entry::new(LogId::new(5, 1), Payload::Command("text".to_owned()))].into();
+            Body::Append { prev: LogId::ZERO, entries, commit: 0 }
         };
         assert!(!delivers(1, 5, garbage()) && delivers(1, 5, heartbeat()));
         assert_eq!(peer.reason(), None);

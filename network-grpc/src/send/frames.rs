@@ -1,26 +1,26 @@
 //! Encodes the queued messages of a lane, and packs them into requests within the size limit.
 
-mod batch;
-
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::BufMut;
 use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use openconsensus::{Body, EntryCodec, Message, TypeConfig};
-use prost::Message as _;
+use openconsensus::unstable::BatchWriter;
+use openconsensus::wire::{Body, EncodedEntries};
+use openconsensus::{EntryCodec, Message, TypeConfig};
+use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::client::Grpc;
 use tonic::codec::EncodeBuf;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::batch::{BatchEncoder, EncodedBatch, Rejected};
-use crate::proto::{self, MessagesRequest, MessagesResponse, RaftMessage, messages_request::Kind};
+use crate::proto::{MessagesRequest, MessagesResponse, messages_request::Kind};
 use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::wire::codec::{Encode, RequestCodec};
 use crate::wire::compression;
@@ -29,9 +29,14 @@ use crate::wire::compression;
 /// the backlog of a slow peer in the bounded queue.
 const DEQUEUE_BYTES: u64 = 1 << 20;
 
-/// Upper bounds on the protobuf framing of a request, and of each message in it.
+/// An upper bound on the protobuf framing of a batch.
 const REQUEST_OVERHEAD_BYTES: usize = 16;
-const MESSAGE_OVERHEAD_BYTES: usize = 6;
+
+/// The number of the field `batch` in a `MessagesRequest`.
+const BATCH_FIELD: u32 = 3;
+
+/// A message of this size gets a request of its own, so that neither side copies its entries once more.
+pub(crate) const LARGE_BYTES: usize = 32 << 10;
 
 /// Smaller requests gain too little from compression.
 const COMPRESSED_BYTES_MIN: usize = 4 << 10;
@@ -39,25 +44,35 @@ const COMPRESSED_BYTES_MIN: usize = 4 << 10;
 /// A `MessagesRequest` on the wire.
 pub(crate) enum Frame {
     Plain(MessagesRequest),
-    Encoded(EncodedBatch),
+    Batch(Batch),
 }
 
-impl Frame {
-    /// The compressed form, if this request is large and shrinks by at least an eighth.
-    fn compressed(&self) -> Option<Self> {
-        let size = match self {
-            Self::Plain(request) => request.encoded_len(),
-            Self::Encoded(batch) => batch.request_bytes(),
-        };
+/// Encoded messages.
+pub(crate) struct Batch {
+    head: Vec<u8>,
+    /// The entries of a large append, which ends the batch.
+    records: Option<EncodedEntries>,
+}
+
+impl Batch {
+    fn len(&self) -> usize {
+        self.head.len() + self.records.as_ref().map_or(0, EncodedEntries::len_bytes)
+    }
+
+    fn put(&self, out: &mut impl BufMut) {
+        out.put_slice(&self.head);
+        self.records.iter().flat_map(EncodedEntries::parts).for_each(|part| out.put_slice(part));
+    }
+
+    /// The compressed request, if the batch is large and shrinks by at least an eighth.
+    fn compressed(&self) -> Option<MessagesRequest> {
+        let size = self.len();
         let mut bytes = (COMPRESSED_BYTES_MIN..=compression::BYTES_MAX)
             .contains(&size)
             .then(|| Vec::with_capacity(size))?;
-        match self {
-            Self::Plain(request) => request.encode_raw(&mut bytes),
-            Self::Encoded(batch) => batch.put_request(&mut bytes),
-        }
+        self.put(&mut bytes);
         let frame = compression::compress(&bytes).ok().filter(|frame| frame.len() <= size - size / 8)?;
-        Some(Self::Plain(request(vec![RaftMessage::of_compressed(frame)])))
+        Some(MessagesRequest { kind: Some(Kind::CompressedBatch(frame)) })
     }
 }
 
@@ -65,9 +80,11 @@ impl Encode for Frame {
     fn encode_into(&self, out: &mut EncodeBuf<'_>) {
         match self {
             Self::Plain(request) => request.encode_into(out),
-            Self::Encoded(batch) => {
-                out.reserve(batch.request_bytes());
-                batch.put_request(out);
+            Self::Batch(batch) => {
+                out.reserve(REQUEST_OVERHEAD_BYTES + batch.len());
+                encode_key(BATCH_FIELD, WireType::LengthDelimited, out);
+                encode_varint(batch.len() as u64, out);
+                batch.put(out);
             }
         }
     }
@@ -110,8 +127,10 @@ pub(crate) struct Frames<C: TypeConfig, K> {
     /// The largest request that both sides accept, in bytes.
     limit: usize,
     compresses: bool,
-    batch: BatchEncoder,
-    ready: VecDeque<Frame>,
+    /// The unfinished batch, and its writer.
+    open: Vec<u8>,
+    writer: BatchWriter,
+    ready: VecDeque<Batch>,
     codec: PhantomData<fn() -> K>,
 }
 
@@ -125,7 +144,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
             call,
             limit,
             compresses: false,
-            batch: BatchEncoder::default(),
+            open: Vec::new(),
+            writer: BatchWriter::default(),
             ready: VecDeque::new(),
             codec: PhantomData,
         }
@@ -141,31 +161,47 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
 
     /// Packs a message into a request, or drops it if it cannot be sent.
     fn pack(&mut self, message: &Message<C>) {
-        let Err(rejected) = self.batch.push::<C, K>(message, self.limit) else { return };
-        self.finish_batch();
-        match rejected {
-            Rejected::Full => self.pack(message),
-            Rejected::Unsuitable => self.pack_alone(message),
-        }
-    }
-
-    fn pack_alone(&mut self, message: &Message<C>) {
-        match encode_within::<C, K>(message, self.limit) {
-            Ok(message) => self.ready.push_back(Frame::Plain(request(vec![message]))),
-            Err(reason) => {
-                if let Some((first, second)) = split_append(message) {
-                    self.pack(&first);
-                    return self.pack(&second);
+        let (start, mut writer) = (self.open.len(), self.writer);
+        let reason = match writer.push_head::<C, K>(message, &mut self.open) {
+            Ok(records) => {
+                let end = self.open.len() + records.as_ref().map_or(0, EncodedEntries::len_bytes);
+                let (size, limit) = (REQUEST_OVERHEAD_BYTES + end, self.limit);
+                if size <= limit && end - start < LARGE_BYTES {
+                    records.iter().flat_map(EncodedEntries::parts).for_each(|part| self.open.put_slice(part));
+                    self.writer = writer;
+                    return;
                 }
-                self.link().queue.count_dropped(1);
-                let text = format!("a message to node {} was dropped: {reason}", self.peer.id);
-                self.link().failed(PeerErrorKind::Unsendable, text);
+                if 0 < start {
+                    self.open.truncate(start);
+                    self.finish_batch(None);
+                    return self.pack(message);
+                }
+                if size <= limit {
+                    return self.finish_batch(records);
+                }
+                format!(
+                    "it needs a request of {size} bytes and message_bytes_max is {limit}; raise it on both sides"
+                )
             }
+            Err(error) => format!("it cannot be encoded: {error}"),
+        };
+        self.open.truncate(start);
+        if let Some((first, second)) = split_append(message) {
+            self.pack(&first);
+            return self.pack(&second);
         }
+        self.link().queue.count_dropped(1);
+        let text = format!("a message to node {} was dropped: {reason}", self.peer.id);
+        self.link().failed(PeerErrorKind::Unsendable, text);
     }
 
-    fn finish_batch(&mut self) {
-        self.ready.extend(self.batch.finish().map(Frame::Encoded));
+    fn finish_batch(&mut self, records: Option<EncodedEntries>) {
+        if !self.open.is_empty() {
+            // The next batch is probably as large.
+            let next = Vec::with_capacity(self.open.len().min(LARGE_BYTES));
+            self.ready.push_back(Batch { head: std::mem::replace(&mut self.open, next), records });
+            self.writer = BatchWriter::default();
+        }
     }
 }
 
@@ -182,41 +218,20 @@ fn split_append<C: TypeConfig>(message: &Message<C>) -> Option<(Message<C>, Mess
     Some((append(*prev, first), append(second_prev, second)))
 }
 
-/// Encodes a message. Fails if it does not fit into a request of `limit` bytes.
-fn encode_within<C: TypeConfig, K: EntryCodec<C>>(
-    message: &Message<C>,
-    limit: usize,
-) -> Result<RaftMessage, String> {
-    let message =
-        RaftMessage::new::<C, K>(message).map_err(|error| format!("it cannot be encoded: {error}"))?;
-    let bytes = MESSAGE_OVERHEAD_BYTES + message.encoded_len();
-    let size = REQUEST_OVERHEAD_BYTES + bytes;
-    if limit < size {
-        return Err(format!(
-            "it needs a request of {size} bytes and message_bytes_max is {limit}; raise it on both sides"
-        ));
-    }
-    Ok(message)
-}
-
-fn request(messages: Vec<RaftMessage>) -> MessagesRequest {
-    MessagesRequest { kind: Some(Kind::Batch(proto::Batch { messages })) }
-}
-
 impl<C: TypeConfig, K: EntryCodec<C>> Stream for Frames<C, K> {
     type Item = Frame;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         loop {
-            if let Some(request) = self.ready.pop_front() {
-                let compressed = if self.compresses { request.compressed() } else { None };
-                return Poll::Ready(Some(compressed.unwrap_or(request)));
+            if let Some(batch) = self.ready.pop_front() {
+                let compressed = if self.compresses { batch.compressed() } else { None };
+                return Poll::Ready(Some(compressed.map_or(Frame::Batch(batch), Frame::Plain)));
             }
             let bytes_max = DEQUEUE_BYTES.min(self.limit as u64);
             match ready!(self.link().queue.poll_take(self.call, bytes_max, context)) {
                 Some(messages) => {
                     messages.iter().for_each(|message| self.pack(message));
-                    self.finish_batch();
+                    self.finish_batch(None);
                 }
                 None => return Poll::Ready(None),
             }
@@ -227,7 +242,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Stream for Frames<C, K> {
 #[cfg(test)]
 mod tests {
     use futures::executor::block_on_stream;
+    use openconsensus::unstable::BatchReader;
     use openconsensus::{Entry, LogId, Payload};
+    use prost::Message as _;
 
     use super::*;
     use crate::config::GrpcConfig;
@@ -279,18 +296,13 @@ mod tests {
         let mut received = Vec::new();
         let mut frames = block_on_stream(frames);
         while received.len() < sizes.len() - 1 {
-            let request = match frames.next().unwrap() {
-                Frame::Plain(request) => request,
-                Frame::Encoded(batch) => {
-                    let mut bytes = Vec::new();
-                    batch.put_request(&mut bytes);
-                    MessagesRequest::decode(&bytes[..]).unwrap()
-                }
-            };
+            let Frame::Batch(batch) = frames.next().unwrap() else { panic!("every request is a batch") };
+            let mut bytes = Vec::new();
+            batch.put(&mut bytes);
+            let request = MessagesRequest { kind: Some(Kind::Batch(bytes.clone().into())) };
             assert!(request.encoded_len() <= limit, "{} bytes in a request", request.encoded_len());
-            let Some(Kind::Batch(batch)) = request.kind else { panic!("every request is a batch") };
-            for message in batch.messages {
-                let message: Message<Underestimating> = message.into_message::<_, PostcardCodec>().unwrap();
+            for message in BatchReader::new(bytes.into()) {
+                let message = message.unwrap().decode::<Underestimating, PostcardCodec>().unwrap();
                 let Body::Append { prev, .. } = message.body else { panic!("only appends were sent") };
                 received.push(prev.index);
             }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt, stream};
-use openconsensus::{EntryCodec, Schema, TypeConfig, panic_message};
+use openconsensus::unstable::panic_message;
+use openconsensus::{EntryCodec, Schema, TypeConfig};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, Streaming};
@@ -268,7 +269,6 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         let Some(MessagesResponse { welcome: Some(Welcome { message_bytes_max }), .. }) = response else {
             return Err((PeerErrorKind::Broken, "it ended the call without a welcome".into()));
         };
-        // A peer of wire version 6 does not check the schema, so this side must.
         let negotiated = versions::negotiate(&C::SCHEMA, &metadata, WIRE_VERSION);
         let undecodable = metadata.get_bin(undecodable::REASON_KEY).and_then(|value| value.to_bytes().ok());
         Ok(Call {
@@ -288,16 +288,18 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     /// Delivers the peer's responses until the call ends, and returns why it did.
     async fn receive(&self, responses: &mut Streaming<MessagesResponse>) -> String {
         loop {
-            let message = match responses.message().await {
-                Ok(Some(MessagesResponse { message: Some(message), .. })) => message,
-                // A keepalive, or a response of a later release.
-                Ok(Some(_)) => continue,
+            let batch = match responses.message().await {
+                // That of a keepalive is empty.
+                Ok(Some(response)) => response.batch,
                 Ok(None) => return "it ended the call".into(),
                 Err(status) => return describe(&status),
             };
-            match self.routes.undecodable.decode::<C, K>(message) {
-                Ok(None) => {}
-                Ok(Some(message)) => self.reporter.receive(self.peer.id, message).await,
+            match self.routes.undecodable.decode::<C, K>(batch) {
+                Ok(messages) => {
+                    for message in messages {
+                        self.reporter.receive(self.peer.id, message).await;
+                    }
+                }
                 Err(error) => return format!("its response is invalid: {error}"),
             }
         }

@@ -178,13 +178,14 @@ impl<C: TypeConfig> State<C> {
 mod tests {
     use futures::FutureExt;
     use futures::task::noop_waker;
-    use openconsensus::{Body, Entry, LogId, Payload};
+    use openconsensus::wire::Body;
+    use openconsensus::{Entry, LogId, Payload};
 
     use super::*;
     use crate::testing::Text;
 
     fn heartbeat(round: u64) -> Message<Text> {
-        Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO })
+        Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
     }
 
     fn append(bytes: usize) -> Message<Text> {

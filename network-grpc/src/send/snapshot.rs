@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
 use openconsensus::{
-    AnyError, EntryCodec, InstallSnapshot, InstallSnapshotResponse, NetworkError, Schema, SnapshotStream,
-    TypeConfig,
+    AnyError, ByteForm, EntryCodec, InstallSnapshot, InstallSnapshotResponse, NetworkError, Schema,
+    SnapshotStream, TypeConfig,
 };
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -38,10 +38,10 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
     pub(crate) async fn run<K: EntryCodec<C>>(self) -> Result<InstallSnapshotResponse, NetworkError> {
         let Self { local, peer, address, request, data } = self;
         let describe_to = |reason: String| AnyError::error(format!("node {peer} at {address}: {reason}"));
-        let meta = proto::SnapshotMeta::new::<C, K>(&request).map_err(|error| {
+        let request = request.to_bytes::<K>().map_err(|error| {
             NetworkError::Aborted(describe_to(format!("the request cannot be encoded: {error}")))
         })?;
-        let start = proto::SnapshotStart { hello: Some(local.hello(peer)), meta: Some(meta) };
+        let start = proto::SnapshotStart { hello: Some(local.hello(peer)), request: request.into() };
 
         let channel = local
             .connect(peer, &address)
@@ -54,7 +54,9 @@ impl<C: TypeConfig> SnapshotTransfer<C> {
             hello: local.hello(peer),
             compresses: local.compresses(),
         };
-        connection.send(start, data, &describe_to).await
+        let response = connection.send(start, data, &describe_to).await?;
+        ByteForm::<C>::from_bytes::<K>(response)
+            .map_err(|error| NetworkError::Aborted(describe_to(format!("its response is invalid: {error}"))))
     }
 }
 
@@ -74,7 +76,7 @@ impl Connection<'_> {
         start: proto::SnapshotStart,
         data: SnapshotStream,
         describe_to: &'a (dyn Fn(String) -> AnyError + Sync),
-    ) -> BoxFuture<'a, Result<InstallSnapshotResponse, NetworkError>> {
+    ) -> BoxFuture<'a, Result<Bytes, NetworkError>> {
         Box::pin(async move {
             let failure = Arc::new(OnceLock::new());
             let chunk_bytes_max = usize::try_from(self.config.snapshot_chunk_bytes).unwrap_or(usize::MAX);
@@ -108,7 +110,7 @@ impl Connection<'_> {
                 return Err(NetworkError::Aborted(describe_to(reason)));
             }
             match result {
-                Ok(response) => Ok(response.into_inner().into()),
+                Ok(response) => Ok(response.into_inner().response),
                 Err(status) => Err(error(&status, describe_to(describe(&status)))),
             }
         })

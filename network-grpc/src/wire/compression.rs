@@ -1,7 +1,7 @@
 //! Compresses requests with zstd.
 //!
 //! A node that can decompress announces it in its response to a `Messages` call. A sender that compresses a snapshot announces it in the
-//! request, and every chunk is then one zstd frame. A compressed batch is a message of `extension.proto`.
+//! request, and every chunk is then one zstd frame.
 
 use bytes::Bytes;
 use tonic::metadata::MetadataMap;

@@ -181,7 +181,7 @@ mod tests {
     fn rejects_mismatched_hello_naming_both_values() {
         type Mutation = fn(&mut proto::Hello);
         let cases: [(Mutation, [&str; 2]); 5] = [
-            (|hello| hello.wire_version = 9, ["wire version 9", "wire version 6"]),
+            (|hello| hello.wire_version = 6, ["wire version 6", "wire version 9"]),
             (|hello| hello.cluster = "bills".into(), ["cluster \"bills\"", "cluster \"orders\""]),
             (|hello| hello.recipient_id = "3".into(), ["reach node 3", "this is node 2"]),
             (|hello| hello.codec = "other".into(), ["\"other\"", "\"postcard/2\""]),

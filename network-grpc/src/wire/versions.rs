@@ -1,17 +1,16 @@
-//! Version negotiation. Both sides of a call announce their wire versions and their schema as gRPC metadata, which a peer of wire
-//! version 6 ignores and omits.
+//! Version negotiation. Both sides of a call announce their wire versions and their schema as gRPC metadata.
 
 use std::ops::RangeInclusive;
 
 use openconsensus::Schema;
+use openconsensus::unstable::OLD_PEER;
 use tonic::metadata::MetadataMap;
 
 /// The wire version in a [`Hello`](crate::proto::Hello): the oldest of [`WIRE_VERSIONS`].
-pub const WIRE_VERSION: u32 = 6;
+pub const WIRE_VERSION: u32 = 9;
 
-/// The wire versions that this crate speaks. Two peers use the newest that both support. Version 7 adds the handshake metadata,
-/// and version 8 the messages of `extension.proto`.
-pub const WIRE_VERSIONS: RangeInclusive<u32> = WIRE_VERSION..=8;
+/// The wire versions that this crate speaks. Two peers use the newest that both support.
+pub const WIRE_VERSIONS: RangeInclusive<u32> = WIRE_VERSION..=9;
 
 const WIRE_KEY: &str = "openconsensus-wire";
 const SCHEMA_KEY: &str = "openconsensus-schema";
@@ -44,8 +43,10 @@ pub(crate) fn negotiate(
     };
     let wire_version = *peer.end().min(WIRE_VERSIONS.end());
     if !peer.contains(&wire_version) || !WIRE_VERSIONS.contains(&wire_version) {
+        let remedy =
+            if *peer.end() < WIRE_VERSION { OLD_PEER } else { "run releases with a version in common" };
         return Err(format!(
-            "it speaks wire version {}, this node speaks wire version {}; run releases with a version in common",
+            "it speaks wire version {}, this node speaks wire version {}; {remedy}",
             describe(&peer),
             describe(&WIRE_VERSIONS)
         ));
@@ -80,34 +81,32 @@ mod tests {
     }
 
     #[test]
-    fn version_8_announcement_is_stable() {
+    fn announcement_is_stable() {
         let mut metadata = MetadataMap::new();
         announce(&ORDERS, &mut metadata);
-        assert_eq!(metadata.into_headers(), announcement("6-8", "orders/1-2").into_headers());
+        assert_eq!(metadata.into_headers(), announcement("9-9", "orders/1-2").into_headers());
     }
 
     #[test]
     fn negotiates_newest_common_version() {
-        for (range, expected) in [("6-7", 7), ("7-9", 8), ("4-6", 6)] {
+        for (range, expected) in [("9-9", 9), ("9-11", 9)] {
             let negotiated = negotiate(&ORDERS, &announcement(range, "orders/2-3"), 0).unwrap();
             assert_eq!((negotiated.wire_version, negotiated.peer_schema.newest()), (expected, 3));
         }
-        let legacy = negotiate(&ORDERS, &MetadataMap::new(), 6).unwrap();
-        assert_eq!(legacy, Negotiated { wire_version: 6, peer_schema: Schema::UNDECLARED });
     }
 
     #[test]
     fn rejection_names_versions_of_both_sides() {
         for (wire, schema, expected) in [
-            ("9-10", "orders/1-2", "wire version 9 to 10, this node speaks wire version 6 to 8"),
-            ("3-5", "orders/1-2", "wire version 3 to 5"),
+            ("10-11", "orders/1-2", "wire version 10 to 11, this node speaks wire version 9; run releases"),
+            ("6-8", "orders/1-2", "stop all nodes, upgrade them"),
             ("7-6", "orders/1-2", "wire version 7 to 6"),
             ("seven", "orders/1-2", "not a range"),
-            ("6-7", "orders/3-4", "schema orders/3-4, this node has schema orders/1-2"),
-            ("6-7", "bills/1-2", "schema bills/1-2"),
-            ("6-7", "orders", "not a schema"),
+            ("9-9", "orders/3-4", "schema orders/3-4, this node has schema orders/1-2"),
+            ("9-9", "bills/1-2", "schema bills/1-2"),
+            ("9-9", "orders", "not a schema"),
         ] {
-            let reason = negotiate(&ORDERS, &announcement(wire, schema), 6).unwrap_err();
+            let reason = negotiate(&ORDERS, &announcement(wire, schema), 9).unwrap_err();
             assert!(reason.contains(expected), "{reason}");
         }
     }

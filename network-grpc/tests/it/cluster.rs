@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openconsensus::{
-    ChangeMembershipError, Config, MembershipChange, PostcardCodec, Raft, RoleName, Standing, TokioRuntime,
-    Tuning, WriteError,
+    ChangeMembershipError, Config, MembershipChange, PostcardCodec, Raft, RoleName, SnapshotPolicy, Standing,
+    TokioRuntime, Tuning, WriteError,
 };
 use openconsensus_harness::Proxy;
 use openconsensus_memstore::kv::{Command, Kv};
@@ -177,6 +177,7 @@ async fn cluster_survives_leader_loss_and_rejoin() {
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_gets_snapshot_and_becomes_voter() {
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(50),
         log_keep_entries: 10,
         tuning: Tuning { log_hold_entries_max: 10, ..config().tuning },

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, BoxFuture, Entry, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipAt, Message,
-    Payload, RaftNetwork, Receiver, SnapshotMeta, SnapshotStream, TypeConfig,
+    BoxFuture, Entry, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipAt, Message, Payload,
+    RaftNetwork, Receiver, SnapshotMeta, SnapshotStream, TypeConfig,
 };
 use openconsensus_harness::Shape;
 use openconsensus_network_grpc::proto::{Hello, Lane, MessagesRequest, MessagesStart, messages_request};
@@ -161,9 +162,11 @@ impl Recorder {
                     received.bulk.entry(from).or_default().push(entries.first().unwrap().index);
                     received.bulk_bytes += entries.size_bytes();
                 }
-                Body::Heartbeat { round: number, .. } | Body::IdentityResponse { question: number, .. } => {
+                Body::Heartbeat { round: number, .. }
+                | Body::IdentityResponse { request_id: Some(number), .. } => {
                     received.urgent.entry(from).or_default().push(*number);
                 }
+                Body::Unknown => {}
                 other => panic!("not sent by these tests: {other:?}"),
             });
         }
@@ -254,7 +257,7 @@ pub(crate) async fn eventually(what: &str, is_true: impl Fn() -> bool) {
 }
 
 pub(crate) fn heartbeat(round: u64) -> Message<Blob> {
-    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO })
+    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
 }
 
 /// An append of one entry with a command of `bytes`.
@@ -273,7 +276,7 @@ pub(crate) fn install_snapshot(leader: u64, size_bytes: Option<u64>) -> InstallS
         size_bytes,
     };
     InstallSnapshot {
-        recipient: openconsensus::Recipient::default(),
+        recipient: openconsensus::wire::Recipient::default(),
         term: 2,
         leader,
         meta,

@@ -5,10 +5,7 @@ use futures::stream;
 use openconsensus::{RaftNetwork, snapshot_stream};
 use openconsensus_harness::Proxy;
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
-use openconsensus_network_grpc::proto::{
-    Batch, ChangeRequest, MessagesRequest, RaftMessage, messages_request, raft_message,
-};
-use prost::Message as _;
+use openconsensus_network_grpc::proto::{MessagesRequest, messages_request};
 
 use crate::common::*;
 
@@ -52,14 +49,8 @@ async fn snapshots_arrive_whole_and_never_grow_much() {
     }
 }
 
-/// The request that carries `frame`, as `extension.proto` defines it.
 fn compressed_request(frame: &[u8]) -> MessagesRequest {
-    let mut extension = Vec::new();
-    prost::encoding::bytes::encode(4, &frame.to_vec(), &mut extension);
-    let body =
-        raft_message::Body::ChangeRequest(ChangeRequest { nodes: extension.into(), ..Default::default() });
-    let messages = vec![RaftMessage { body: Some(body), ..Default::default() }];
-    MessagesRequest { kind: Some(messages_request::Kind::Batch(Batch { messages })) }
+    MessagesRequest { kind: Some(messages_request::Kind::CompressedBatch(Bytes::copy_from_slice(frame))) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +61,6 @@ async fn invalid_compressed_requests_get_an_error() {
         (b"plain".to_vec(), "not a zstd frame"),
         (compress(&vec![0; 5 << 20]), "the limit is 4194304"),
         (compress(&[0xff; 100]), "cannot be decoded"),
-        (compress(&compressed_request(b"nested").encode_to_vec()), "must be alone"),
     ] {
         let mut client = RaftClient::connect(format!("http://{}", node.address)).await.unwrap();
         let requests = stream::iter([start(hello()), compressed_request(&frame)]);

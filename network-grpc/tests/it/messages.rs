@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use openconsensus::{Body, Introduction, Message, RaftNetwork};
+use openconsensus::wire::{Body, NodeIdentity};
+use openconsensus::{Message, RaftNetwork};
 use openconsensus_harness::{Proxy, ProxyOptions};
 use openconsensus_network_grpc::{GrpcConfig, PeerErrorKind};
 
@@ -142,7 +143,14 @@ async fn foreign_node_with_member_id_does_not_disturb_member() {
         node.recorder.until("a heartbeat from each", both).await;
     }
     // The node cannot tell which process sent the request, so both get the response.
-    let response = Message::new(0, Body::IdentityResponse { question: 7, who: Introduction::default() });
+    let response = Message::new(
+        0,
+        Body::IdentityResponse {
+            request_id: Some(7),
+            who: Box::<NodeIdentity>::default(),
+            deployment: Default::default(),
+        },
+    );
     node.network.send(1, None, vec![response]);
     for sender in [&member, &foreign] {
         sender

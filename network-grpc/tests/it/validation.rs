@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use openconsensus::ByteForm;
+use openconsensus::unstable::BatchWriter;
 use openconsensus_network_grpc::proto::raft_client::RaftClient;
 use openconsensus_network_grpc::proto::{
-    Append, Batch, Hello, InstallSnapshotRequest, MessagesRequest, RaftMessage, SnapshotEnd, SnapshotMeta,
-    SnapshotStart, install_snapshot_request, messages_request, raft_message,
+    Hello, InstallSnapshotRequest, MessagesRequest, SnapshotEnd, SnapshotStart, install_snapshot_request,
+    messages_request,
 };
 use openconsensus_network_grpc::{
     BindError, GrpcConfig, GrpcNetwork, GrpcServer, NewNetworkError, PeerErrorKind, PostcardCodec,
@@ -17,8 +19,8 @@ use tonic::{Code, Status};
 
 use crate::common::*;
 
-fn batch(messages: Vec<RaftMessage>) -> MessagesRequest {
-    MessagesRequest { kind: Some(messages_request::Kind::Batch(Batch { messages })) }
+fn batch(messages: Vec<Vec<u8>>) -> MessagesRequest {
+    MessagesRequest { kind: Some(messages_request::Kind::Batch(messages.concat().into())) }
 }
 
 async fn client(node: &Node) -> RaftClient<Channel> {
@@ -39,20 +41,31 @@ async fn run_snapshot_call(node: &Node, kinds: Vec<install_snapshot_request::Kin
 }
 
 fn snapshot_start(leader: u64) -> install_snapshot_request::Kind {
-    let meta = SnapshotMeta::new::<_, PostcardCodec>(&install_snapshot(leader, None)).unwrap();
-    let start = SnapshotStart { hello: Some(hello()), meta: Some(meta) };
+    let request = install_snapshot(leader, None).to_bytes::<PostcardCodec>().unwrap().into();
+    let start = SnapshotStart { hello: Some(hello()), request };
     install_snapshot_request::Kind::Start(start)
 }
 
-fn encoded(message: &openconsensus::Message<Blob>) -> RaftMessage {
-    RaftMessage::new::<_, PostcardCodec>(message).unwrap()
+fn encoded(message: &openconsensus::Message<Blob>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    BatchWriter::default().push::<_, PostcardCodec>(message, &mut bytes).unwrap();
+    bytes
 }
 
-/// An append whose encoded entries are `bytes`.
-fn records(bytes: &[u8]) -> RaftMessage {
-    let entries = vec![Bytes::copy_from_slice(bytes)];
-    let append = Append { entries, ..Append::default() };
-    RaftMessage { term: 1, body: Some(raft_message::Body::Append(append)), ..RaftMessage::default() }
+/// `message` with a field that a later release has added.
+fn with_later_field(mut message: Vec<u8>) -> Vec<u8> {
+    message[0] += 3;
+    [message, vec![1, 2, 3]].concat()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_messages_and_fields_do_not_end_the_call() {
+    let node = Node::start(2).await;
+    let mut unknown = encoded(&append(9, 10));
+    unknown[4] = 250;
+    let messages = vec![with_later_field(encoded(&append(1, 10))), unknown, encoded(&append(2, 10))];
+    run_call(&node, vec![start(hello()), batch(messages)]).await.unwrap();
+    assert_eq!(node.recorder.received().bulk[&1].len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,7 +73,10 @@ async fn rejects_mismatched_hello_naming_both_values() {
     let node = Node::start(2).await;
     type Mutation = fn(&mut Hello);
     let wrong: [(Mutation, [&str; 2]); 4] = [
-        (|hello| hello.wire_version = 9, ["wire version 9", "wire version 6"]),
+        (
+            |hello| hello.wire_version = 6,
+            ["wire version 6, this node speaks wire version 9", "stop all nodes"],
+        ),
         (|hello| hello.cluster = "other".into(), ["\"other\"", "\"test\""]),
         (|hello| hello.recipient_id = "3".into(), ["reach node 3", "this is node 2"]),
         (|hello| hello.codec = "json".into(), ["\"json\"", "\"postcard/2\""]),
@@ -121,7 +137,7 @@ async fn protocol_violation_ends_call() {
         (vec![batch(vec![])], "must introduce its sender"),
         (vec![MessagesRequest { kind: None }], "must introduce its sender"),
         (vec![start(hello()), start(hello())], "only batches may follow"),
-        (vec![start(hello()), batch(vec![records(b"\xff\xff\xff")])], "cannot be decoded"),
+        (vec![start(hello()), batch(vec![vec![0xff; 3]])], "cannot be decoded"),
     ] {
         let status = run_call(&node, requests).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument);
@@ -144,15 +160,12 @@ async fn rejects_oversized_request_naming_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_survives_corrupt_entries_in_valid_frames() {
     let node = Node::start(2).await;
-    let valid: Vec<RaftMessage> = (1..=3).map(|index| encoded(&append(index, 40))).collect();
+    let valid: Vec<Vec<u8>> = (1..=3).map(|index| encoded(&append(index, 40))).collect();
     let mut rng = fastrand::Rng::with_seed(0xbad);
     let mut rejected = 0;
     for _ in 0..300 {
         let mut messages = valid.clone();
-        let Some(raft_message::Body::Append(append)) = &mut messages[rng.usize(0..3)].body else {
-            panic!("only appends are sent")
-        };
-        let mut bytes = append.entries[0].to_vec();
+        let bytes = &mut messages[rng.usize(0..3)];
         for _ in 0..rng.usize(1..5) {
             let offset = rng.usize(0..bytes.len());
             bytes[offset] = if rng.bool() { 0xff } else { rng.u8(..) };
@@ -160,7 +173,6 @@ async fn node_survives_corrupt_entries_in_valid_frames() {
         if rng.u8(..) < 50 {
             bytes.truncate(rng.usize(1..bytes.len()));
         }
-        append.entries[0] = bytes.into();
         match run_call(&node, vec![start(hello()), batch(messages)]).await {
             Ok(()) => {}
             Err(status) => {
@@ -273,7 +285,7 @@ async fn serving_plaintext_beyond_loopback_panics() {
     let server = GrpcServer::bind("0.0.0.0:0").await.unwrap();
     let serve = std::panic::AssertUnwindSafe(|| server.serve_clients(&config(), Services::default()));
     let panic = std::panic::catch_unwind(serve).unwrap_err();
-    assert!(openconsensus::panic_message(&*panic).unwrap().contains("set `GrpcConfig::insecure`"));
+    assert!(openconsensus::unstable::panic_message(&*panic).unwrap().contains("set `GrpcConfig::insecure`"));
 }
 
 #[tokio::test]

@@ -4,6 +4,8 @@
 //! follow [postcard's wire format](https://postcard.jamesmunns.com/wire-format). A node id or node is a byte string that holds the
 //! codec's output. The postcard crate cannot do this, because it needs serde for the application's types.
 //!
+//! A reader of a value that is only sent between nodes ignores bytes after the fields that it knows, so that a later release can add some.
+//!
 //! Decoding allocates only for what it has read, never for an announced length. No type is recursive.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +14,13 @@ use std::io;
 use bytes::{Buf, Bytes};
 
 use super::EntryCodec;
+use crate::message::OLD_PEER;
 use crate::types::{ClusterId, CodecError, Membership, MembershipFields, StoreId, TypeConfig};
 
 /// The first version of every kind.
 const VERSION: u8 = 1;
+/// The only version of the kinds that [are requests](Kind::is_request).
+const REQUEST_VERSION: u8 = 2;
 const CHECKSUM_BYTES: usize = 4;
 const HEADER_BYTES: usize = CHECKSUM_BYTES + 2;
 
@@ -46,12 +51,25 @@ const SMALL_VALUE_BYTES: usize = 128;
 const COMBINED_BYTES_MIN: usize = 16 << 10;
 
 impl Kind {
+    /// Whether a node sends it unasked. The responses have kept their version, so that any caller can read why it is rejected.
+    fn is_request(self) -> bool {
+        matches!(self, Self::Message | Self::Messages | Self::InstallSnapshot | Self::Request)
+    }
+
+    fn is_sent(self) -> bool {
+        self.is_request() || matches!(self, Self::InstallSnapshotResponse | Self::Response)
+    }
+
+    fn oldest_version(self) -> u8 {
+        if self.is_request() { REQUEST_VERSION } else { VERSION }
+    }
+
     /// The header, and the fields that `put` appends.
     pub(crate) fn encode(
         self,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
     ) -> Result<Vec<u8>, CodecError> {
-        self.encode_as(VERSION, put)
+        self.encode_as(self.oldest_version(), put)
     }
 
     /// The same for a kind with several versions.
@@ -80,7 +98,7 @@ impl Kind {
         out: &mut Vec<u8>,
         put: impl FnOnce(&mut Vec<u8>) -> Result<usize, CodecError>,
     ) -> Result<(), CodecError> {
-        self.append_as(VERSION, out, put)
+        self.append_as(self.oldest_version(), out, put)
     }
 
     fn append_as(
@@ -127,11 +145,11 @@ impl Kind {
     }
 
     fn take_all<T>(self, mut bytes: Bytes, takes: &[Take<T>]) -> Result<T, Undecodable> {
-        let version = self.take_header(&mut bytes, takes.len() as u8)?;
-        let take = takes[usize::from(version - VERSION)];
+        let version = self.take_header(&mut bytes, self.oldest_version() + takes.len() as u8 - 1)?;
+        let take = takes[usize::from(version - self.oldest_version())];
         let value = take(&mut bytes).map_err(|error| Undecodable::Unsupported(self, error.0))?;
         match bytes.len() {
-            0 => Ok(value),
+            rest if rest == 0 || self.is_sent() => Ok(value),
             rest => Err(Undecodable::Unsupported(self, format!("{rest} bytes are left over"))),
         }
     }
@@ -143,10 +161,13 @@ impl Kind {
         }
         bytes.advance(CHECKSUM_BYTES);
         let (version, kind) = (bytes.get_u8(), bytes.get_u8());
-        let reason = if !(VERSION..=newest).contains(&version) {
-            format!("the byte form has version {version}, and this program reads {newest}")
-        } else if kind != self as u8 {
+        if kind == self as u8 && (VERSION..self.oldest_version()).contains(&version) {
+            return Err(Undecodable::OldPeer);
+        }
+        let reason = if kind != self as u8 && version <= REQUEST_VERSION {
             format!("the bytes hold another type (tag {kind}, not {})", self as u8)
+        } else if !(VERSION..=newest).contains(&version) {
+            format!("the byte form has version {version}, and this program reads {newest}")
         } else {
             return Ok(version);
         };
@@ -166,6 +187,8 @@ pub(crate) enum Undecodable {
     Corrupt(Kind),
     #[error("cannot decode {0:?}: {1}")]
     Unsupported(Kind, String),
+    #[error("{OLD_PEER}")]
+    OldPeer,
 }
 
 impl From<Undecodable> for io::Error {
@@ -173,6 +196,7 @@ impl From<Undecodable> for io::Error {
         match error {
             Undecodable::Corrupt(_) => Self::new(io::ErrorKind::InvalidData, error),
             Undecodable::Unsupported(..) => CodecError::new(error).into_unsupported(),
+            Undecodable::OldPeer => Self::new(io::ErrorKind::Unsupported, error),
         }
     }
 }
@@ -240,9 +264,18 @@ macro_rules! application_types {
 
         impl<C: TypeConfig, K: EntryCodec<C> + ?Sized> Field<C, K, $marker> for $type {
             fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-                let mut encoded = Vec::new();
-                K::$encode(self, &mut encoded)?;
-                put_bytes(&[encoded], out);
+                // In place, since the length nearly always takes one byte.
+                out.push(0);
+                let start = out.len();
+                K::$encode(self, out)?;
+                match out.len() - start {
+                    length @ ..0x80 => out[start - 1] = length as u8,
+                    _ => {
+                        let encoded = out.split_off(start);
+                        out.pop();
+                        put_bytes(&[encoded], out);
+                    }
+                }
                 Ok(())
             }
 
@@ -273,7 +306,21 @@ macro_rules! integers {
     )*};
 }
 
-integers!(u32, u64, u128);
+integers!(u32, u128);
+
+/// Most fields are of this type, so it avoids the arithmetic of `u128`.
+impl<C, K: ?Sized> Field<C, K> for u64 {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        put_u64(*self, out);
+        Ok(())
+    }
+
+    #[inline]
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        take_u64(bytes)
+    }
+}
 
 impl<C, K: ?Sized> Field<C, K> for bool {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
@@ -343,18 +390,28 @@ impl<C, K: ?Sized, M, N, A: Field<C, K, M>, B: Field<C, K, N>> Field<C, K, (M, N
     }
 }
 
-impl<C, K: ?Sized, M, T: Field<C, K, M>> Field<C, K, (M,)> for Vec<T> {
+impl<C, K: ?Sized> Field<C, K> for Vec<u8> {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        put_varint(self.len() as u128, out);
-        self.iter().try_for_each(|item| item.put(out))
+        put_bytes(&[self], out);
+        Ok(())
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
-        let mut items = Self::new();
-        for _ in 0..take_length(bytes)? {
-            items.push(T::take(bytes)?);
+        Ok(take_bytes(bytes)?.to_vec())
+    }
+}
+
+impl<C: TypeConfig, K: EntryCodec<C> + ?Sized, const N: usize> Field<C, K> for [u32; N] {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.iter().try_for_each(|number| Field::<C, K>::put(number, out))
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let mut numbers = [0; N];
+        for number in &mut numbers {
+            *number = Field::<C, K>::take(bytes)?;
         }
-        Ok(items)
+        Ok(numbers)
     }
 }
 
@@ -408,7 +465,7 @@ fn repeated<C: TypeConfig, K: EntryCodec<C> + ?Sized>(id: C::NodeId) -> CodecErr
 /// Appends `parts` as one byte string.
 pub(crate) fn put_bytes(parts: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     let length: usize = parts.iter().map(|part| part.as_ref().len()).sum();
-    put_varint(length as u128, out);
+    put_u64(length as u64, out);
     out.reserve(length);
     parts.iter().for_each(|part| out.extend_from_slice(part.as_ref()));
 }
@@ -418,8 +475,8 @@ pub(crate) fn take_bytes(bytes: &mut Bytes) -> Result<Bytes, CodecError> {
 }
 
 fn take_length(bytes: &mut Bytes) -> Result<usize, CodecError> {
-    match take_varint(bytes)? {
-        length if length <= bytes.len() as u128 => Ok(length as usize),
+    match take_u64(bytes)? {
+        length if length <= bytes.len() as u64 => Ok(length as usize),
         length => {
             Err(CodecError(format!("a length of {length} exceeds the remaining {} bytes", bytes.len())))
         }
@@ -427,7 +484,7 @@ fn take_length(bytes: &mut Bytes) -> Result<usize, CodecError> {
 }
 
 pub(crate) fn take_flag(bytes: &mut Bytes) -> Result<bool, CodecError> {
-    match take_varint(bytes)? {
+    match take_u64(bytes)? {
         0 => Ok(false),
         1 => Ok(true),
         other => Err(CodecError(format!("a flag is {other}, not 0 or 1"))),
@@ -440,6 +497,29 @@ pub(crate) fn put_varint(mut number: u128, out: &mut Vec<u8>) {
         number >>= 7;
     }
     out.push(number as u8);
+}
+
+#[inline]
+pub(crate) fn put_u64(mut number: u64, out: &mut Vec<u8>) {
+    while 0x80 <= number {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+#[inline]
+pub(crate) fn take_u64(bytes: &mut Bytes) -> Result<u64, CodecError> {
+    let mut number = 0;
+    // Nine bytes cannot overflow.
+    for (at, byte) in bytes.iter().take(9).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * at);
+        if *byte < 0x80 {
+            bytes.advance(at + 1);
+            return Ok(number);
+        }
+    }
+    take_varint(bytes)?.try_into().map_err(CodecError::new)
 }
 
 pub(crate) fn take_varint(bytes: &mut Bytes) -> Result<u128, CodecError> {

@@ -1,12 +1,10 @@
-//! Validation of a configuration, with the reason for each range.
-
-use std::ops::RangeInclusive;
-
-use crate::error::ConfigError;
+//! Validation of a configuration, and of its change at run time.
 
 use std::sync::Arc;
 
-use super::{Config, KIB, NodeOptions, PIECE_BYTES_MAX, Settings, TIB, Tuning, ValidConfig};
+use crate::error::ConfigError;
+
+use super::{Config, ValidConfig};
 
 impl Config {
     /// Checks every value, and the relations between them.
@@ -15,127 +13,9 @@ impl Config {
     ///
     /// The first invalid value, with the reason and the allowed range.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
-        self.check_timeouts()?;
-        self.check_limits()?;
-        Ok(ValidConfig(Arc::new(Settings { config: self, options: NodeOptions::default() })))
-    }
-
-    fn check_timeouts(&self) -> Result<(), ConfigError> {
-        let election_min = self.election_timeout_ms;
-        check(
-            "election_timeout_ms",
-            election_min,
-            10..=600_000,
-            "shorter is below timer resolution, and longer makes failover slow",
-        )?;
-        check(
-            "election_timeout_ms_max",
-            self.election_timeout_ms_max(),
-            election_min + election_min.div_ceil(2)..=1_200_000,
-            "too narrow a range of timeouts would split the vote",
-        )?;
-        check(
-            "heartbeat_interval_ms",
-            self.heartbeat_interval_ms(),
-            1..=election_min / 2,
-            "a follower must be able to lose a heartbeat without starting an election",
-        )?;
-        if let Some(drift) = self.lease_clock_drift_ppm_max {
-            check(
-                "lease_clock_drift_ppm_max",
-                drift,
-                1..=500_000,
-                "all clocks drift, and a lease must outlast the next heartbeat; use None for no leases",
-            )?;
-        }
-        let too_short_or_long = "too short to succeed, or too long to detect a failure";
-        let day = 86_400_000;
-        check(
-            "write_stall_timeout_ms",
-            self.tuning.write_stall_timeout_ms,
-            10..=3_600_000,
-            too_short_or_long,
-        )?;
-        check(
-            "snapshot_progress_timeout_ms",
-            self.tuning.snapshot_progress_timeout_ms,
-            100..=3_600_000,
-            too_short_or_long,
-        )?;
-        check(
-            "snapshot_install_timeout_ms",
-            self.tuning.snapshot_install_timeout_ms,
-            100..=day,
-            too_short_or_long,
-        )?;
-        check("transfer_timeout_ms", self.tuning.transfer_timeout_ms, 10..=600_000, too_short_or_long)?;
-        check(
-            "write_outcome_timeout_ms",
-            self.tuning.write_outcome_timeout_ms,
-            0..=600_000,
-            too_short_or_long,
-        )?;
-        check("read_timeout_ms", self.tuning.read_timeout_ms, 10..=600_000, too_short_or_long)?;
-        check("metrics_interval_ms", self.tuning.metrics_interval_ms, 0..=60_000, too_short_or_long)
-    }
-
-    fn check_limits(&self) -> Result<(), ConfigError> {
-        let memory = "a limit must let one batch through and fit into memory";
-        check("append_bytes_max", self.tuning.append_bytes_max, KIB..=1 << 30, memory)?;
-        check("inflight_appends_max", self.tuning.inflight_appends_max, 1..=1_000_000, memory)?;
-        check(
-            "inflight_bytes_max",
-            self.tuning.inflight_bytes_max,
-            self.tuning.append_bytes_max..=TIB,
-            memory,
-        )?;
-        check("uncommitted_bytes_max", self.uncommitted_bytes_max, KIB..=TIB, memory)?;
-        check(
-            "command_bytes_max",
-            self.command_bytes_max,
-            1..=self.uncommitted_bytes_max,
-            "a command larger than the write budget could never be admitted",
-        )?;
-        check("tail_bytes_max", self.tuning.tail_bytes_max, 0..=TIB, memory)?;
-        check("receive_bytes_max", self.tuning.receive_bytes_max, KIB..=TIB, memory)?;
-        check("apply_entries_max", self.tuning.apply_entries_max, 1..=1_000_000, memory)?;
-        check("apply_bytes_max", self.tuning.apply_bytes_max, KIB..=TIB, memory)?;
-        for (name, limit) in [
-            ("snapshot_after_entries", self.snapshot_after_entries),
-            ("snapshot_after_bytes", self.snapshot_after_bytes),
-            ("snapshot_after_ms", self.tuning.snapshot_after_ms),
-        ] {
-            check(name, limit.unwrap_or(1), 1..=NUMBER_MAX, "use None to disable this trigger")?;
-        }
-        check(
-            "snapshot_jitter_percent",
-            self.tuning.snapshot_jitter_percent,
-            0..=50,
-            "jitter must not more than double the snapshot rate",
-        )?;
-        self.check_snapshot_concurrency()?;
-        check(
-            "log_hold_entries_max",
-            self.tuning.log_hold_entries_max,
-            self.log_keep_entries..=u64::MAX,
-            "it cannot be less than the entries that are always retained",
-        )
-    }
-
-    fn check_snapshot_concurrency(&self) -> Result<(), ConfigError> {
-        let Tuning { snapshots_max, snapshots_per_peer_max, snapshot_progress_timeout_ms, .. } = self.tuning;
-        let number = "at least one transfer must run, and each takes memory and a connection";
-        check("snapshots_max", snapshots_max, 1..=1000, number)?;
-        check("snapshots_per_peer_max", snapshots_per_peer_max, 1..=u64::MAX, number)?;
-        // Up to `snapshots_max` sends and as many installs share the bandwidth, and each may wait for all others to
-        // move one piece.
-        let pieces = 2 * snapshots_max * PIECE_BYTES_MAX as u64;
-        check(
-            "snapshot_bytes_per_second_max",
-            self.tuning.snapshot_bytes_per_second_max.unwrap_or(u64::MAX),
-            (pieces * 2000).div_ceil(snapshot_progress_timeout_ms)..=u64::MAX,
-            "each transfer must progress before it times out; use None for no limit",
-        )
+        self.check(&self)?;
+        self.tuning.check(&self)?;
+        Ok(ValidConfig(Arc::new(self)))
     }
 }
 
@@ -151,7 +31,7 @@ impl ValidConfig {
         // timeout could shrink at run time, the next heartbeat would replace a promise with a shorter one while the leader still relies on
         // the first. The leader also watches its clock for pauses only over the timeout that it has started with, and has shortened the
         // current promises by the drift that it allowed then.
-        let next = next.validate()?;
+        let next = Config { unstable: self.unstable.clone(), ..next }.validate()?;
         let (new_drift, old_drift) = (next.lease_clock_drift_ppm_max, self.lease_clock_drift_ppm_max);
         let fixed = |name, value, allowed| ConfigError { name, value, reason: FIXED, allowed };
         if new_drift != old_drift {
@@ -162,38 +42,29 @@ impl ValidConfig {
             let allowed = self.election_timeout_ms.to_string();
             return Err(fixed("election_timeout_ms", next.election_timeout_ms, allowed));
         }
-        Ok(next.with_options(self.options().clone()))
+        Ok(next)
     }
 }
 
 const FIXED: &str = "leases depend on it, so it cannot change while the node runs; restart the node with it";
 
-/// Leaves enough headroom that adding the value to an index or a timestamp cannot overflow.
-const NUMBER_MAX: u64 = u64::MAX >> 16;
-
-fn check(
-    name: &'static str,
-    value: u64,
-    allowed: RangeInclusive<u64>,
-    reason: &'static str,
-) -> Result<(), ConfigError> {
-    if allowed.contains(&value) {
-        return Ok(());
-    }
-    let allowed = match *allowed.end() {
-        u64::MAX => format!("{} or more", allowed.start()),
-        end => format!("{} to {end}", allowed.start()),
-    };
-    Err(ConfigError { name, value, reason, allowed })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{NUMBER_MAX, Tuning};
 
     #[test]
     fn the_default_is_valid() {
         assert!(Config::default().validate().is_ok());
+    }
+
+    #[test]
+    fn change_keeps_the_unstable_settings() {
+        let mut config = Config::default();
+        config.unstable.former_members_max = 7;
+        let changed =
+            config.validate().unwrap().change(Config { log_keep_entries: 1, ..Config::default() }).unwrap();
+        assert_eq!((changed.log_keep_entries, changed.unstable.former_members_max), (1, 7));
     }
 
     #[test]

@@ -319,7 +319,9 @@ impl<C: TypeConfig> Replica<C> {
     /// Fails all pending requests, and closes the stores in a task because that may be slow. `was_interrupted` means
     /// that a visit panicked, so the engine may be inconsistent and is not used again.
     pub(crate) fn stop(mut self, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
-        self.shared.stop(reason);
+        // The engine panics for a conflict.
+        let conflict = self.engine.conflict().filter(|_| was_interrupted);
+        self.shared.stop(conflict.map_or(reason, |details| Fatal::HistoryConflict(details.to_owned())));
         if !was_interrupted {
             // A panic here is ignored, because the node keeps its first reason for stopping.
             drop(guarded(|| {

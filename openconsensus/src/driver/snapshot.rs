@@ -233,7 +233,7 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
     async fn probe_offset(&self, deadline: Instant) -> Option<InstallSnapshotResponse> {
         let clock = &*self.shared.clock;
         let mut request = self.request.clone();
-        request.part.is_question = true;
+        request.part.is_offset_probe = true;
         loop {
             let now = clock.now();
             reached(clock, deadline.min(now + self.progress_timeout() / 20)).await;

@@ -152,7 +152,7 @@ async fn start<C: TypeConfig>(
         warn_of_owners(id, &log, &state_machine, network);
     }
     let sizes = log_sizes::sample(&mut cached, recovered.purged.index + 1..recovered.last.index + 1).await;
-    let recovered = Recovered { is_watched: context.is_some(), ..recovered };
+    let recovered = Recovered { is_on_host: context.is_some(), ..recovered };
     let applied = recovered.applied.clone();
     let sessions = load_sessions(&mut state_machine).await?;
     let flush = state_machine.make_durable();
@@ -167,8 +167,6 @@ async fn start<C: TypeConfig>(
     engine.restore_snapshot_size(snapshot_bytes);
     if flush.is_some() {
         engine.build_snapshots_on_demand();
-    } else if config.lacks_snapshot_policy() && !state_machine.is_witness() {
-        warn_of_missing_policy(id, context.as_ref());
     }
     engine.enforce_schemas();
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
@@ -306,16 +304,4 @@ fn check_ids<C: TypeConfig>(
 
 fn log_state<C: TypeConfig>(recovered: &Recovered<C>) -> LogState<C> {
     LogState { hard_state: recovered.hard_state, purged: recovered.purged, last: recovered.last }
-}
-
-/// The nodes of a host share their settings, so only the first one warns.
-fn warn_of_missing_policy<C: TypeConfig>(id: C::NodeId, context: Option<&HostContext<C>>) {
-    if context.is_none_or(|context| !context.host_state.has_warned_of_policy.swap(true, Ordering::Relaxed)) {
-        tracing::warn!(
-            name: "raft.snapshot.no_policy", node = %id,
-            "a snapshot trigger was changed without a policy, so it ignores the size of the state, and may build \
-             more snapshots than the default; choose proportional or fixed with `NodeOptions::snapshot_policy` \
-             or --snapshot-policy"
-        );
-    }
 }

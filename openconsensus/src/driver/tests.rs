@@ -21,7 +21,7 @@ use crate::network::NetworkError;
 use crate::raft::Raft;
 use crate::runtime::snapshot_stream;
 use crate::testing::U64;
-use crate::types::{ClusterId, Entry, Introduction, LogId, Membership, Payload, Recipient, StoreId};
+use crate::types::{ClusterId, Entry, LogId, Membership, NodeIdentity, Payload, Recipient, StoreId};
 
 type PendingWrite<'a> = Pin<Box<dyn Future<Output = Result<u64, WriteError<U64>>> + 'a>>;
 
@@ -75,14 +75,15 @@ impl Node {
             node.runtime.run_until(adding.as_mut()).is_none(),
             "the change waits for the identity of node 2"
         );
-        let question = node.network.with(|state| {
+        let request_id = node.network.with(|state| {
             state.sent.iter().find_map(|(_, message)| match message.body {
-                Body::IdentityRequest { question } => Some(question),
+                Body::IdentityRequest { request_id, .. } => Some(request_id),
                 _ => None,
             })
         });
-        let (question, who) = (question.expect("an identity request was sent"), Introduction::default());
-        node.deliver(2, 0, Body::IdentityResponse { question, who });
+        assert!(request_id.is_some(), "an identity request was sent");
+        let who = Box::<NodeIdentity>::default();
+        node.deliver(2, 0, Body::IdentityResponse { request_id, who, deployment: Default::default() });
         node.runtime.run_until(adding).unwrap().unwrap();
         node
     }
@@ -110,7 +111,11 @@ impl Node {
                 })
             })
             .expect("a vote request was sent");
-        node.deliver(2, node.metrics().term, Body::VoteResponse { kind, campaign, granted: true });
+        node.deliver(
+            2,
+            node.metrics().term,
+            Body::VoteResponse { kind, campaign, granted: true, clock: None },
+        );
         node.ack(node.metrics().last.index);
         assert_eq!(node.metrics().role, RoleName::Leader);
         node
@@ -508,7 +513,11 @@ fn non_member_responds_on_inbound_route() {
         state.entries.insert(1, Entry::new(LogId::new(1, 1), Payload::Membership(founded)));
     });
     let node = Node::start_with(Config::default(), &log, &FakeStateMachine::default());
-    node.deliver(2, 2, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    node.deliver(
+        2,
+        2,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+    );
     // The heartbeat response and a health report, in one batch.
     assert_eq!(node.network.with(|state| (state.sent.len(), state.without_address.clone())), (2, vec![2]));
 }
@@ -524,7 +533,7 @@ fn orphaned_write_is_unknown_only_after_timeout() {
     node.deliver(
         2,
         metrics.term + 1,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO },
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
     );
     assert_eq!(node.raft.metrics().latest().role, RoleName::Follower);
     node.runtime.advance(Duration::from_millis(999));

@@ -12,7 +12,7 @@ use crate::engine::protocol::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::{LeaderHint, TransferError};
-use crate::message::TransferAnswer;
+use crate::message::TransferStatus;
 use crate::types::{Term, TypeConfig};
 
 /// A transfer whose outcome a node awaits while it is not the leader. The next leader's identity decides the outcome.
@@ -158,17 +158,17 @@ impl<C: TypeConfig> Engine<C> {
         awaited.request.into_iter().for_each(|request| self.reply(request, reply.clone()));
     }
 
-    pub(super) fn on_transfer_response(&mut self, from: C::NodeId, transfer: u64, answer: TransferAnswer<C>) {
+    pub(super) fn on_transfer_response(&mut self, from: C::NodeId, transfer: u64, answer: TransferStatus<C>) {
         let is_match = |sent: SentRequest<C>| sent.id == Some(transfer) && sent.leader == from;
         let position = self.awaited_transfers.iter().position(|awaited| awaited.sent.is_some_and(is_match));
         let Some(position) = position else { return };
         let reply = match answer {
-            TransferAnswer::Begun { target } => {
+            TransferStatus::Begun { target } => {
                 self.awaited_transfers[position].target = Some(target);
                 return;
             }
-            TransferAnswer::Leads { leader } => Reply::Transferred { leader },
-            TransferAnswer::Refused(rejection) => {
+            TransferStatus::Leads { leader } => Reply::Transferred { leader },
+            TransferStatus::Refused(rejection) => {
                 Reply::TransferFailed(TransferError::of(rejection, self.log().membership()))
             }
         };

@@ -1,4 +1,4 @@
-//! Derives the [`PeerCondition`] of each peer from the leader's records.
+//! Derives the [`PeerStatus`] of each peer from the leader's records.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::engine::protocol::leader::Leader;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::progress::{Progress, ProgressState};
 use crate::health::condition::{Applies, Holds, Lag, Reach};
-use crate::health::{HealthFault, PeerCondition};
+use crate::health::{HealthFault, PeerStatus};
 use crate::types::{Index, Membership, TypeConfig};
 
 /// For how many maximum election timeouts a report explains why its sender does not respond.
@@ -30,7 +30,7 @@ pub(in crate::engine) struct View<'a, C: TypeConfig> {
 
 impl<C: TypeConfig> View<'_, C> {
     /// `None` for the leader itself, and for a node that is no peer.
-    pub(in crate::engine) fn condition(self, id: C::NodeId) -> Option<PeerCondition> {
+    pub(in crate::engine) fn condition(self, id: C::NodeId) -> Option<PeerStatus> {
         let (peer, tuning) = (self.leader.peers.get(&id)?, &self.config.tuning);
         let (report, lag_bytes) =
             (peer.report.map(|received| received.report), self.lag_bytes(peer.matched()));
@@ -44,7 +44,7 @@ impl<C: TypeConfig> View<'_, C> {
             _ if lag_entries <= tuning.promotion_lag_entries_max || peer.keeps_pace() => Holds::Most,
             _ => Holds::Little,
         };
-        Some(PeerCondition {
+        Some(PeerStatus {
             reach: self.reach(peer),
             lag: self.lag(peer),
             holds,
@@ -55,7 +55,6 @@ impl<C: TypeConfig> View<'_, C> {
             report: report.map(|report| report.health),
             apply_timeouts: report.map_or(0, |it| it.health.apply_delay_ms / self.config.election_timeout_ms),
             is_outpaced: report.is_some_and(|it| it.health.is_only_outpaced(tuning.write_stall_timeout_ms)),
-            is_clock_ahead: report.is_some_and(|it| it.is_clock_ahead),
             has_paused_elections: report.is_some_and(|it| it.has_paused_elections),
             priority: priority_in(self.config, self.log.membership(), id),
             priority_wait: None,
@@ -65,13 +64,13 @@ impl<C: TypeConfig> View<'_, C> {
     }
 
     /// The other voters, except those that a pending change takes out.
-    pub(in crate::engine) fn voters(self) -> Vec<(C::NodeId, PeerCondition)> {
+    pub(in crate::engine) fn voters(self) -> Vec<(C::NodeId, PeerStatus)> {
         self.log.membership().voters().iter().filter_map(|id| Some((*id, self.condition(*id)?))).collect()
     }
 
     /// The voters that may succeed this leader. Those that a pending change takes out count only if no other
     /// full voter could catch up from the log: the change may need a leader that can send a snapshot.
-    pub(in crate::engine) fn successors(self) -> Vec<(C::NodeId, PeerCondition)> {
+    pub(in crate::engine) fn successors(self) -> Vec<(C::NodeId, PeerStatus)> {
         let voters = self.voters();
         if voters.iter().any(|(_, peer)| !peer.is_witness && peer.can_acknowledge()) {
             return voters;
@@ -88,7 +87,7 @@ impl<C: TypeConfig> View<'_, C> {
     }
 
     /// The full members that respond, and need a snapshot.
-    pub(in crate::engine) fn snapshot_receivers(self) -> impl Iterator<Item = PeerCondition> {
+    pub(in crate::engine) fn snapshot_receivers(self) -> impl Iterator<Item = PeerStatus> {
         let peers = self.log.membership().nodes().keys().filter_map(move |id| self.condition(*id));
         peers.filter(|peer| !peer.is_witness && peer.is_active() && peer.needs_snapshot())
     }
@@ -111,7 +110,7 @@ impl<C: TypeConfig> View<'_, C> {
     }
 
     /// How many committed entries a peer has not applied according to its report, and at least 1.
-    pub(in crate::engine) fn unapplied(self, peer: PeerCondition) -> u64 {
+    pub(in crate::engine) fn unapplied(self, peer: PeerStatus) -> u64 {
         self.log.committed().saturating_sub(peer.health().applied.unwrap_or(0)).max(1)
     }
 
@@ -152,7 +151,7 @@ impl<C: TypeConfig> View<'_, C> {
     }
 
     fn applies(self, peer: &Progress) -> Applies {
-        // A new member may acknowledge the whole log before its first heartbeat. A node of release 0.1.2 never reports.
+        // A new member may acknowledge the whole log before its first heartbeat. Its reports may be lost, so the wait ends with its first response.
         let awaits_report =
             peer.liveness.added_at.is_some() && peer.liveness.acked_round() == 0 && peer.report.is_none();
         match peer.catch_up {
@@ -180,6 +179,6 @@ impl<C: TypeConfig> View<'_, C> {
     }
 }
 
-fn helps_to_commit(peer: PeerCondition) -> bool {
+fn helps_to_commit(peer: PeerStatus) -> bool {
     peer.is_reachable() && peer.is_prompt() && !peer.needs_snapshot()
 }

@@ -20,7 +20,7 @@
 //!
 //! **Many engines** on one thread can share one [`Effects`] and allocate nothing for it: call [`Engine::lend_buffers`] before the steps
 //! and [`Engine::collect_effects`] after them. [`Engine::prefetch`] shortens the wait for one that has left the CPU cache.
-//! [`Engine::delay_commits`] saves messages, and [`Beats`](crate::engine::Beats) lets idle groups quiesce.
+//! [`Engine::delay_commits`] saves messages, and [`HostHeartbeats`](crate::engine::HostHeartbeats) lets idle groups quiesce.
 //!
 //! # Effects, in order
 //!
@@ -70,7 +70,7 @@
 //!    [`SnapshotEffect::Install`] for that request.
 //! 3. The receiver's [`Reply::InstallFinished`] becomes the sender's [`Input::SnapshotSent`]. Use `None` if no response arrives.
 //!
-//! Transfer timeouts and resumption are the driver's job: the engine rejects every [`SnapshotPart`](crate::SnapshotPart) but the
+//! Transfer timeouts and resumption are the driver's job: the engine rejects every [`SnapshotPart`](crate::wire::SnapshotPart) but the
 //! first. [`SnapshotEffect::Discard`] cancels a transfer; a cancelled installation still needs its completion. Report failures with
 //! [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] and [`Input::SnapshotInstalled`]. A failed installation must leave
 //! the state unchanged.

@@ -5,7 +5,7 @@ use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use crate::entries::Entries;
-use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferAnswer, TransferRefusal};
+use crate::message::{Body, InstallSnapshot, Message, SnapshotMeta, TransferRejection, TransferStatus};
 use crate::types::{Entry, Membership, MembershipAt, Payload, TypeConfig};
 
 use super::effects::WriteId;
@@ -198,7 +198,7 @@ impl<C: TypeConfig, P: Fingerprinted<C>> Fingerprinted<C> for Box<P> {
 
 // Messages and their contents.
 
-fingerprint!(Message<C> { value: recipient, term; part: body; nothing: between });
+fingerprint!(Message<C> { value: recipient, term; part: body; nothing: route });
 fingerprint!(Entry<C> { value: log_id; part: payload; nothing: time });
 fingerprint!(MembershipAt<C> { value: log_id; part: membership });
 fingerprint!(SnapshotMeta<C> { value: last, size_bytes; part: membership; nothing: time });
@@ -209,14 +209,14 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
         to.value(discriminant(self));
         match self {
             Self::VoteRequest { kind, campaign, last } => to.value((kind, campaign, last)),
-            Self::VoteResponse { kind, campaign, granted } => to.value((kind, campaign, granted)),
+            Self::VoteResponse { kind, campaign, granted, clock: _ } => to.value((kind, campaign, granted)),
             Self::Append { prev, entries, commit } => {
                 to.value((prev, commit));
                 to.part(entries);
             }
             Self::AppendResponse { result } => to.value(result),
-            Self::Heartbeat { round, commit, matched } => to.value((round, commit, matched)),
-            Self::HeartbeatResponse { round, promise_ms, election_timeout_ms } => {
+            Self::Heartbeat { round, commit, matched, forfeited_ms: _ } => to.value((round, commit, matched)),
+            Self::HeartbeatResponse { round, promise_ms, election_timeout_ms, wall: _ } => {
                 to.value((round, promise_ms, election_timeout_ms));
             }
             Self::Commit { commit } => to.value(commit),
@@ -230,7 +230,23 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
             // The request determines the change, and all rejections are equivalent.
             Self::ChangeRequest { process, number, .. } => to.value((process, number)),
             Self::ChangeResponse { number, answer } => to.value((number, answer.as_ref().ok())),
-            Self::TimeoutNow | Self::TimeoutNowDeclined => {}
+            Self::TimeoutNow | Self::TimeoutNowDeclined | Self::TransferDrained | Self::TransferAborted => {}
+            // Only the driver times stores.
+            Self::RemovalQuery | Self::Speed(_) | Self::Unknown => {}
+            Self::WriteRejected { number, rejection } => to.value((number, rejection)),
+            Self::TransferBegun { target } => to.node(target),
+            Self::TrialInvitation { is_to_lead: flag }
+            | Self::LeadershipClaim { is_by_priority: flag }
+            | Self::SpeedRequest { needs_fixed_time: flag } => to.value(flag),
+            Self::TrialRequest { trial: id }
+            | Self::TrialResponse { trial: id }
+            | Self::CommitQuery { request_id: id }
+            | Self::IdentityRequest { request_id: id, .. } => to.value(id),
+            Self::CommitQueryResponse { request_id, index } => to.value((request_id, index)),
+            Self::Health(report) => to.value(report),
+            Self::NeededEntries { after } => to.value(after),
+            Self::AdditionDiscarded { last } => to.value(last),
+            Self::Host(message) => to.value(message),
             Self::TransferRequest { transfer, target } => {
                 to.value(transfer);
                 to.node(target);
@@ -239,16 +255,15 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
                 to.value(transfer);
                 to.part(answer);
             }
-            Self::IdentityRequest { question } => to.value(question),
-            Self::IdentityResponse { question, who } => to.value((question, who)),
+            Self::IdentityResponse { request_id, who, .. } => to.value((request_id, who)),
             Self::Removed { campaign, membership } => to.value((campaign, membership)),
-            Self::Rest(rest) => to.value(rest),
+            Self::Quiesce(message) => to.value(message),
             Self::Compare(message) => to.value(message),
         }
     }
 }
 
-impl<C: TypeConfig> Fingerprinted<C> for TransferAnswer<C> {
+impl<C: TypeConfig> Fingerprinted<C> for TransferStatus<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         to.value(discriminant(self));
         match self {
@@ -258,7 +273,7 @@ impl<C: TypeConfig> Fingerprinted<C> for TransferAnswer<C> {
     }
 }
 
-impl<C: TypeConfig> Fingerprinted<C> for TransferRefusal<C> {
+impl<C: TypeConfig> Fingerprinted<C> for TransferRejection<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         to.value(discriminant(self));
         match self {

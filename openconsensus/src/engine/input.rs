@@ -22,12 +22,11 @@ pub enum Input<C: TypeConfig> {
     /// Fire the timers that are due. An early timeout is harmless.
     #[doc(alias = "tick")]
     Timeout,
-    /// The wall-clock time, from which a new leader starts [log time](crate::guide::time). Step with it at start-up, before `Initialize`,
-    /// when a [`LogWrite`](super::LogWrite) has a hard state, which precedes every election, and whenever the clock may have been set. On
-    /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::Body::WriteRequest); on a follower, before each heartbeat.
+    /// The wall-clock time, which [log time](crate::guide::time) follows as far as a majority confirms it. Step with it at start-up,
+    /// before `Initialize`, each timeout and each vote request, and whenever the clock may have been set. On
+    /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::wire::Body::WriteRequest); on a follower, before each heartbeat.
     ///
-    /// It never changes a leader's log time. A leader transfers leadership if it is over half a second ahead of that, and declines
-    /// transfers while it remains so. Without this input, timestamps continue from the last entry of the log.
+    /// Without this input, timestamps continue from the last entry of the log.
     TimeOfDay {
         /// The time.
         time: LogTime,
@@ -35,7 +34,7 @@ pub enum Input<C: TypeConfig> {
     /// A host heartbeat arrived from the leader's host. It replaces the leader's heartbeats while the node is
     /// [quiesced](super::Engine::is_resting); step with it before any other input then.
     #[doc(alias = "HostHeartbeat")]
-    LeaderLives {
+    LeaderHostHeartbeat {
         /// When the latest one arrived.
         at: Instant,
     },
@@ -117,7 +116,7 @@ pub enum Input<C: TypeConfig> {
     },
     /// Act as if the election timeout had expired. With [`pre_vote`](crate::Tuning::pre_vote), voters in contact with a leader reject
     /// the attempt. Ignored on leaders and non-voters, and while a lease binds this node, which
-    /// [`campaigns_refused`](crate::Counters::campaigns_refused) counts.
+    /// [`campaigns_refused`](crate::monitoring::Counters::campaigns_refused) counts.
     Campaign,
     /// Like `Campaign`, without a pre-vote. The higher term deposes a healthy leader.
     ForceCampaign,

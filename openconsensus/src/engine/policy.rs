@@ -38,7 +38,6 @@ pub(super) use interface::{Action, NodeView, PolicySignal};
 use priority::Priorities;
 pub(super) use priority::priority_in;
 use trial_election::TrialElection;
-pub(super) use troubles::LeaderChecks;
 
 /// What a node has measured and remembers in order to decide who should lead.
 #[derive(Clone, Debug)]

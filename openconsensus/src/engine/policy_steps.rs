@@ -2,12 +2,11 @@
 
 use std::time::Instant;
 
-use crate::health::{Health, HealthFault, NodeHealth};
-use crate::message::signal::Report;
+use crate::health::{Health, HealthFault};
 use crate::monitoring::metrics::RoleName;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
-use super::policy::{Action, LeaderChecks, Period, Store};
+use super::policy::{Action, Period, Store};
 use super::timer::Timer;
 use super::{Engine, millis};
 
@@ -45,10 +44,6 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    pub(super) fn own_health(&self, now: Instant) -> NodeHealth {
-        self.policy.own_health(&self.node_view(now))
-    }
-
     pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {
         self.policy.delay_fault(&self.node_view(now))
     }
@@ -75,12 +70,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Asks the policy whether this node should go on leading. `claimant` has just accepted an invitation.
     pub(super) fn reconsider(&mut self, now: Instant, claimant: Option<C::NodeId>) {
-        let checks = LeaderChecks {
-            has_quorum_contact: self.has_quorum_contact(now),
-            must_resign_for_clock: self.must_resign_for_clock(),
-        };
+        let has_quorum_contact = self.has_quorum_contact(now);
         let (policy, node) = self.lend_policy(now);
-        let action = policy.reconsider(&node, checks, claimant);
+        let action = policy.reconsider(&node, has_quorum_contact, claimant);
         self.execute(now, action);
     }
 
@@ -108,11 +100,11 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    pub(super) fn on_invitation(&mut self, now: Instant, target: Option<C::NodeId>) {
+    pub(super) fn on_invitation(&mut self, now: Instant, from: C::NodeId, is_to_lead: bool) {
         // On a slow disk, each trial would otherwise replace the previous one before its fsync has ended.
-        if self.is_electable(now) && !self.is_saving_vote() {
+        if self.leader() == Some(from) && self.is_electable(now) && !self.is_saving_vote() {
             let (policy, node) = self.lend_policy(now);
-            let action = policy.on_invitation(&node, target);
+            let action = policy.on_invitation(&node, is_to_lead);
             self.execute(now, action);
         }
     }
@@ -147,13 +139,6 @@ impl<C: TypeConfig> Engine<C> {
         let (policy, node) = self.lend_policy(now);
         let action = policy.on_speed_request(&node, from, needs_fixed_time);
         self.execute(now, action);
-    }
-
-    pub(super) fn on_health_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
-        if self.leader() == Some(from) {
-            return self.on_needed_entries(now, report);
-        }
-        self.record_report(now, from, report);
     }
 
     pub(super) fn report_health(&mut self, now: Instant, leader: C::NodeId) {

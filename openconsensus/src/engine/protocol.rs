@@ -15,6 +15,7 @@ mod forward;
 mod invariants;
 pub(super) mod leader;
 pub(super) mod log;
+mod log_time;
 mod membership;
 mod memory;
 mod old_copy;
@@ -34,7 +35,7 @@ use std::time::{Duration, Instant};
 use crate::config::{RECONNECT_DELAY, ValidConfig};
 use crate::error::{LeaderHint, history_conflict};
 use crate::message::{Body, Message, VoteKind};
-use crate::monitoring::metrics::{Counters, Stranger};
+use crate::monitoring::metrics::{Counters, RejectedSender};
 use crate::types::{ClusterId, HardState, Index, LogId, Membership, StoreId, Term, TypeConfig};
 
 use super::awaited_transfer::AwaitedTransfer;
@@ -81,6 +82,8 @@ pub struct Engine<C: TypeConfig> {
     promise_ms: u64,
     /// See [`HardState::contradicted_at`].
     contradicted_at: Option<LogId>,
+    /// The details of a conflict of histories, for which the node stops once its hard state is durable.
+    conflict: Option<Box<str>>,
     /// See [`HardState::diverged_at`].
     diverged_at: Option<Index>,
     role: Role<C>,
@@ -107,9 +110,9 @@ pub struct Engine<C: TypeConfig> {
     lone_bootstraps: Vec<LoneBootstrap<C>>,
     codecs: CodecGate<C>,
     /// The latest sender whose message was rejected as misaddressed or invalid, and when.
-    rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
+    rejected_sender: Option<Box<(RejectedSender<C>, Instant)>>,
     /// The latest such sender that was logged, and when.
-    logged_rejected_sender: Option<Box<(Stranger<C>, Instant)>>,
+    logged_rejected_sender: Option<Box<(RejectedSender<C>, Instant)>>,
     /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store since.
     is_loss_revealed: bool,
     /// The term in which a comparison has found this follower to differ, but no majority.
@@ -125,7 +128,7 @@ pub struct Engine<C: TypeConfig> {
     dirty: Dirty,
     /// At the last full collection, nothing but replication was pending.
     is_steady: bool,
-    /// See [`Recovered::is_watched`].
+    /// See [`Recovered::is_on_host`].
     is_on_host: bool,
     /// See [`delay_commits`](Self::delay_commits).
     commit_delay: Duration,
@@ -144,7 +147,7 @@ pub struct Engine<C: TypeConfig> {
     pub(super) schemas: SchemaGate<C>,
     /// Leadership transfers whose outcome this node awaits while it is not the leader.
     pub(super) awaited_transfers: Vec<AwaitedTransfer<C>>,
-    pub(super) clock: LogClock,
+    pub(super) clock: LogClock<C>,
     pub(super) timers: Timers,
     pub(super) rng: Rng,
     pub(super) counters: Counters,
@@ -155,7 +158,7 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, claimed_by, promise_ms, contradicted_at, diverged_at,
+    value: store, term, claimed_by, promise_ms, contradicted_at, conflict, diverged_at,
         last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     deadline: pause_yields_at;
@@ -248,10 +251,11 @@ impl<C: TypeConfig> Engine<C> {
             claimed_by: recovered.hard_state.cluster,
             promise_ms: recovered.hard_state.promise_ms,
             contradicted_at: None,
+            conflict: None,
             diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
             log,
-            clock: LogClock::new(now, recovered.time),
+            clock: LogClock::new(now, recovered.time, recovered.hard_state.forfeited_ms),
             writes: Writes::new(),
             snapshots: Snapshots::new(recovered.snapshot, now),
             compaction: Compaction::new(recovered.seed, now),
@@ -283,8 +287,8 @@ impl<C: TypeConfig> Engine<C> {
             effects: Outbox::new(),
             dirty: Dirty::All,
             is_steady: false,
-            is_on_host: recovered.is_watched,
-            quiescence: Quiescence::new(recovered.is_watched, now),
+            is_on_host: recovered.is_on_host,
+            quiescence: Quiescence::new(recovered.is_on_host, now),
             commit_delay: Duration::ZERO,
             defers_applies: false,
             elections_paused: false,
@@ -338,8 +342,8 @@ impl<C: TypeConfig> Engine<C> {
     fn dispatch(&mut self, now: Instant, input: Input<C>) {
         match input {
             Input::Timeout => self.on_timeout(now),
-            Input::TimeOfDay { time } => self.on_time_of_day(time),
-            Input::LeaderLives { at } => self.on_leader_host_heartbeat(at),
+            Input::TimeOfDay { time } => self.on_time_of_day(now, time),
+            Input::LeaderHostHeartbeat { at } => self.on_leader_host_heartbeat(at),
             Input::HostSilent { host, heard_at } => self.on_host_silent(now, host, heard_at),
             Input::HostDown { host } => self.on_host_down(host),
             Input::HostUp { host } => self.on_host_up(now, host),
@@ -417,8 +421,18 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn hard_state(&self) -> HardState<C> {
         let Self { term, voted_for, store, claimed_by, promise_ms, contradicted_at, diverged_at, .. } = *self;
-        let (commit, cluster) = (self.log.committed(), claimed_by);
-        HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at }
+        let (commit, cluster, forfeited_ms) = (self.log.committed(), claimed_by, self.clock.forfeited_ms());
+        HardState {
+            term,
+            voted_for,
+            commit,
+            store,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            forfeited_ms,
+        }
     }
 
     fn on_timeout(&mut self, now: Instant) {
@@ -451,7 +465,7 @@ impl<C: TypeConfig> Engine<C> {
                 messages.push((peer, message));
             }
         });
-        self.stop_if_contradicted();
+        self.stop_if_in_conflict();
         self.log_disk_recovery(now, was_stalled);
         if !self.held_replies.is_empty() {
             let writes = &self.writes;

@@ -1,6 +1,6 @@
 //! Quiescence: an idle group sends no heartbeats, and relies on those between its hosts.
 //!
-//! An idle leader sends a quiesce request ([`Rest::Offered`]) instead of a heartbeat. A follower with the same log
+//! An idle leader sends a quiesce request ([`Quiesce::Request`]) instead of a heartbeat. A follower with the same log
 //! accepts it and stops expecting heartbeats. The leader quiesces once each peer has accepted or is unresponsive. The
 //! driver then monitors the hosts in [`relies_on`](super::Engine::relies_on).
 //!
@@ -21,7 +21,7 @@ mod leader;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::message::{Body, Message, Rest};
+use crate::message::{Body, Quiesce};
 use crate::types::{Term, TypeConfig};
 
 use super::protocol::log::Log;
@@ -106,19 +106,11 @@ impl Quiescence {
 /// Whether `input` requests work, as opposed to a response, a completion or a notification.
 fn is_request<C: TypeConfig>(input: &Input<C>) -> bool {
     match input {
-        Input::Receive { message: Message { body, .. }, .. } => !matches!(
-            body,
-            Body::HeartbeatResponse { .. }
-                | Body::AppendResponse { .. }
-                | Body::VoteResponse { .. }
-                | Body::ReadResponse { .. }
-                | Body::IdentityResponse { .. }
-                | Body::Rest(Rest::Begun { .. } | Rest::Beat { .. })
-        ),
+        Input::Receive { message, .. } => message.body.rules().is_request,
         Input::Timeout
         | Input::TimeOfDay { .. }
         | Input::EndStartWait { .. }
-        | Input::LeaderLives { .. }
+        | Input::LeaderHostHeartbeat { .. }
         | Input::HostSilent { .. }
         | Input::HostDown { .. }
         | Input::HostUp { .. }
@@ -169,7 +161,7 @@ impl<C: TypeConfig> NodeView<'_, C> {
                 let is_routine = match &message.body {
                     // A membership may remove the leader while its host stays alive.
                     Body::Append { entries, .. } => !entries.has_memberships(),
-                    body => matches!(body, Body::Commit { .. } | Body::Rest(Rest::Offered { .. })),
+                    body => matches!(body, Body::Commit { .. } | Body::Quiesce(Quiesce::Request { .. })),
                 };
                 is_routine && contact.leader == *from && message.term == self.term
             }

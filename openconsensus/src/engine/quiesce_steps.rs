@@ -113,6 +113,7 @@ impl<C: TypeConfig> Engine<C> {
             || self.snapshots().installing.is_some()
             || self.has_requests()
             || self.is_joining()
+            || self.holds_for_clock()
             || (self.is_witness() || self.has_diverged() || self.policy.has_reported_trouble())
                 && self.as_leader().is_some()
             || self.elections_paused

@@ -7,8 +7,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::entries::Entries;
-use crate::error::{ChangeMembershipError, JoinError};
-use crate::message::WriteAnswer;
+use crate::message::{WriteRejection, WriteResult};
 use crate::schema_rules as rules;
 use crate::types::{Commands, Condition, LogId, TypeConfig};
 
@@ -133,7 +132,7 @@ impl<C: TypeConfig> Engine<C> {
         let limit = self.config().uncommitted_bytes_max;
         // The write queue bounds local writes.
         if limit <= bytes && matches!(requester, Requester::Peer { .. }) {
-            return self.respond_to_write(requester, WriteAnswer::Busy { bytes, limit });
+            return self.respond_to_write(requester, WriteResult::Busy { bytes, limit });
         }
         let condition = commands.condition();
         self.schemas.hold(HeldWrite {
@@ -182,7 +181,7 @@ impl<C: TypeConfig> Engine<C> {
                 Some(Verdict::Unsupported(reason)) => {
                     self.reject_version(write.requester, write.version, reason)
                 }
-                Some(Verdict::TooEarly) => self.respond_to_write(write.requester, WriteAnswer::NotLeader),
+                Some(Verdict::TooEarly) => self.respond_to_write(write.requester, WriteResult::NotLeader),
                 None => self.schemas.hold(write),
             }
         }
@@ -200,11 +199,9 @@ impl<C: TypeConfig> Engine<C> {
     fn reject_version(&mut self, requester: Requester<C>, version: u32, reason: String) {
         match requester {
             Requester::Local(request) => self.reply(request, Reply::SchemaUnsupported { version, reason }),
-            Requester::Peer { peer, id } => self.reject_forwarded_write(
-                peer,
-                id,
-                ChangeMembershipError::Join(JoinError::Refused { id: self.id(), reason }),
-            ),
+            Requester::Peer { peer, id } => {
+                self.reject_forwarded_write(peer, id, WriteRejection::SchemaUnsupported { reason })
+            }
         }
     }
 
@@ -213,7 +210,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn reset_schema_gate(&mut self) {
         self.schemas.version = 1;
         for write in self.schemas.held.take().into_iter().flat_map(|held| held.writes) {
-            self.respond_to_write(write.requester, WriteAnswer::NotLeader);
+            self.respond_to_write(write.requester, WriteResult::NotLeader);
         }
     }
 }

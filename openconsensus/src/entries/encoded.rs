@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Chunk, Entries, NewEntries, check_index};
 use crate::codec::EntryCodec;
-use crate::codec::form::{Field, put_bytes, put_varint, take_bytes};
+use crate::codec::form::{Field, put_u64, put_varint, take_bytes};
 use crate::types::{
     CodecError, Entry, Index, LogId, LogTime, Payload, SessionCommand, SessionWrite, TypeConfig,
 };
@@ -89,6 +89,15 @@ impl<C: TypeConfig> Entries<C> {
         Ok(EncodedEntries { parts })
     }
 
+    /// Appends all of the byte form but the records, and returns those.
+    pub(crate) fn put_head<K: EntryCodec<C>>(&self, out: &mut Vec<u8>) -> Result<EncodedEntries, CodecError> {
+        self.first().into_iter().chain(self.last()).try_for_each(|id| check_index(id.index))?;
+        let records = self.encoded::<K>()?;
+        put_u64(self.range().start, out);
+        put_u64(records.len_bytes() as u64, out);
+        Ok(records)
+    }
+
     /// Decodes [`EncodedEntries`] records that start at index `first`, and caches `bytes` as their encoding.
     ///
     /// # Errors
@@ -111,9 +120,7 @@ impl<C: TypeConfig> Entries<C> {
 /// The first index, or 0 if there is none, and the records as one byte string.
 impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Entries<C> {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        self.first().into_iter().chain(self.last()).try_for_each(|id| check_index(id.index))?;
-        put_varint(self.range().start.into(), out);
-        put_bytes(self.encoded::<K>()?.parts(), out);
+        self.put_head::<K>(out)?.parts().iter().for_each(|part| out.extend_from_slice(part));
         Ok(())
     }
 

@@ -2,8 +2,7 @@
 
 use std::any::Any;
 
-/// The message in a panic's payload, if it has one. For the supplied stores and networks. Not a stable API.
-#[doc(hidden)]
+/// The message in a panic's payload, if it has one.
 pub fn panic_message(panic: &dyn Any) -> Option<&str> {
     panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str))
 }

@@ -55,7 +55,7 @@ impl HostExporter {
         let current = BTreeSet::from_iter(peers.keys().map(ToString::to_string));
         self.peers.extend(peers.into_iter().map(|(id, totals)| (id.to_string(), totals)));
 
-        let out = Out { source: ("host", &host.to_string()) };
+        let out = Out { source: ("host", &host.to_string()), exported: None };
         out.fault_info("openconsensus_host_fault_info");
         out.faults("openconsensus_host_faults", &[], |fault| own.count(fault));
         out.gauge("openconsensus_host_apply_delay_seconds", &[], seconds(own.apply_delay_ms_max));

@@ -1,5 +1,8 @@
 //! Maps each metric to its series in the installed recorder.
 
+use std::collections::HashMap;
+use std::sync::Mutex;
+
 use metrics_facade::{Key, Label, Level, Metadata, with_recorder};
 
 use crate::health::{HealthFault, NodeHealth};
@@ -7,6 +10,7 @@ use crate::monitoring::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, WriteTimes,
 };
+use crate::sync::lock;
 use crate::types::{Index, Membership, TypeConfig, ZoneLoss};
 
 pub(super) const ROLES: [RoleName; 4] =
@@ -37,9 +41,14 @@ fn apply_delay(health: Option<NodeHealth>) -> f64 {
     seconds(health.and_then(|health| health.applied.map(|_| health.apply_delay_ms)))
 }
 
+/// The value of each counter at its latest export.
+pub(crate) type Exported = Mutex<HashMap<Key, u64>>;
+
 /// Writes series with the label of one node or host to the installed recorder.
 pub(super) struct Out<'a> {
     pub(super) source: (&'static str, &'a str),
+    /// The counts that the recorder already has from this run of the node. Without them, counters are set to their totals.
+    pub(super) exported: Option<&'a Exported>,
 }
 
 const METADATA: Metadata<'static> = Metadata::new("openconsensus", Level::INFO, None);
@@ -58,7 +67,13 @@ impl Out<'_> {
 
     pub(super) fn counter(&self, name: &'static str, labels: &[(&'static str, &str)], value: u64) {
         let key = self.key(name, labels);
-        with_recorder(|recorder| recorder.register_counter(&key, &METADATA)).absolute(value);
+        let counter = with_recorder(|recorder| recorder.register_counter(&key, &METADATA));
+        let Some(exported) = self.exported else { return counter.absolute(value) };
+        // A recorder never lowers a counter, so after a restart within the process, a total would have no effect for long.
+        let mut exported = lock(exported);
+        let known = exported.entry(key).or_default();
+        counter.increment(value.saturating_sub(*known));
+        *known = value.max(*known);
     }
 
     /// Records an enum as one gauge per variant: 1 for `chosen`, 0 for the others.
@@ -185,7 +200,7 @@ impl Out<'_> {
             let holds = peer.is_some_and(|peer| peer.progress == progress);
             self.gauge("openconsensus_peer_progress", &labels, flag(holds));
         }
-        let gauges: [(&'static str, f64); 11] = match peer {
+        let gauges: [(&'static str, f64); 10] = match peer {
             None => PEER_GAUGES.map(|name| (name, f64::NAN)),
             Some(peer) => {
                 let PeerMetrics {
@@ -213,7 +228,6 @@ impl Out<'_> {
                     *inflight_bytes as f64,
                     seconds(*contact_ms),
                     flag(*replaced),
-                    0.0,
                 ];
                 let mut values = values.into_iter();
                 PEER_GAUGES.map(|name| (name, values.next().unwrap_or(f64::NAN)))
@@ -231,26 +245,20 @@ impl Out<'_> {
             uncommitted_bytes,
             received_bytes,
             apply_backlog_bytes,
-            reads_under_way,
-            requests_under_way,
+            pending_reads,
+            pending_requests,
         } = *queues;
         let bytes = [
             ("admitted", admitted_bytes),
             ("uncommitted", uncommitted_bytes),
             ("received", received_bytes),
             ("apply", apply_backlog_bytes),
-            // Deprecated, as is "readers": neither queue exists, but dashboards name them.
-            ("received_urgent", 0),
         ];
         for (queue, bytes) in bytes {
             self.gauge("openconsensus_queue_bytes", &[("queue", queue)], bytes as f64);
         }
-        let lengths = [
-            ("writers", writers_waiting),
-            ("reads", reads_under_way),
-            ("requests", requests_under_way),
-            ("readers", 0),
-        ];
+        let lengths =
+            [("writers", writers_waiting), ("reads", pending_reads), ("requests", pending_requests)];
         for (queue, length) in lengths {
             self.gauge("openconsensus_queue_length", &[("queue", queue)], length as f64);
         }
@@ -290,8 +298,6 @@ impl Out<'_> {
             ("openconsensus_catch_up_reads_total", catch_up_reads),
             ("openconsensus_clock_jumps_total", clock_jumps),
             ("openconsensus_messages_refused_total", messages_refused),
-            // Deprecated: the leader skips none.
-            ("openconsensus_heartbeats_skipped_total", &0),
         ];
         for (name, count) in simple {
             self.counter(name, &[], *count);
@@ -395,7 +401,7 @@ impl Out<'_> {
     }
 }
 
-const PEER_GAUGES: [&str; 11] = [
+const PEER_GAUGES: [&str; 10] = [
     "openconsensus_peer_active",
     "openconsensus_peer_unreachable",
     "openconsensus_peer_matched_index",
@@ -406,7 +412,6 @@ const PEER_GAUGES: [&str; 11] = [
     "openconsensus_peer_inflight_bytes",
     "openconsensus_peer_contact_seconds",
     "openconsensus_peer_replaced",
-    "openconsensus_peer_backoff_seconds",
 ];
 
 /// The three series of a histogram.

@@ -113,7 +113,6 @@ pub const SERIES: &[Series] = &[
         "The wall clock minus log time; NaN until the node leads or receives a new entry",
     ),
     gauge("openconsensus_peer_active", &["peer"], "1 while a peer responds to this leader, else 0"),
-    gauge("openconsensus_peer_backoff_seconds", &["peer"], "Deprecated: always 0"),
     gauge(
         "openconsensus_peer_progress",
         &["peer", "progress"],
@@ -167,7 +166,6 @@ pub const SERIES: &[Series] = &[
     counter("openconsensus_campaigns_refused_total", &[], "Campaigns blocked by a lease promise"),
     counter("openconsensus_transfers_total", &["what"], "Leadership transfers from this node, by outcome"),
     counter("openconsensus_truncations_total", &[], "Truncations of conflicting entries"),
-    counter("openconsensus_heartbeats_skipped_total", &[], "Deprecated: always 0"),
     counter("openconsensus_snapshots_total", &["what"], "Snapshots, by outcome"),
     counter("openconsensus_commands_appended_total", &[], "Commands appended as the leader"),
     counter("openconsensus_reads_confirmed_total", &["by"], "Batches of reads confirmed as the leader"),

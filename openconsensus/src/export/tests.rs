@@ -12,9 +12,14 @@ use metrics_facade::{
 use super::*;
 use crate::config::Config;
 use crate::engine::{Engine, Recovered};
-use crate::health::{HealthFault, NodeHealth, PeerCondition};
+use crate::health::{HealthFault, NodeHealth, PeerStatus};
 use crate::monitoring::metrics::{Histogram, Histograms, PeerMetrics, ProgressName};
 use crate::testing::{U64, placed};
+
+fn record_with(exporter: &mut MetricsExporter, metrics: &RaftMetrics<U64>, health: &Health<U64>) {
+    let sample = Sample { metrics, health: Some(health), has_diverged: None, clock_skew_ms: None };
+    exporter.record_sample(&sample, None);
+}
 
 /// The latest value of each series, by kind, name and labels.
 #[derive(Default)]
@@ -55,12 +60,15 @@ impl GaugeFn for Cell {
     }
 }
 
+/// As in the Prometheus recorder, a counter never falls.
 impl CounterFn for Cell {
-    fn increment(&self, _value: u64) {
-        panic!("counters are set to absolute values");
+    fn increment(&self, value: u64) {
+        *self.recorded.values.lock().unwrap().entry(self.key.clone()).or_default() += value as f64;
     }
     fn absolute(&self, value: u64) {
-        self.set(value as f64);
+        let mut values = self.recorded.values.lock().unwrap();
+        let total = values.entry(self.key.clone()).or_default();
+        *total = total.max(value as f64);
     }
 }
 
@@ -125,8 +133,8 @@ fn peer() -> PeerMetrics {
     }
 }
 
-fn peer_with(report: NodeHealth) -> PeerCondition {
-    PeerCondition { report: Some(report), ..PeerCondition::of("ok") }
+fn peer_with(report: NodeHealth) -> PeerStatus {
+    PeerStatus { report: Some(report), ..PeerStatus::of("ok") }
 }
 
 fn reported(fault: Option<HealthFault>, apply_delay_ms: u64) -> NodeHealth {
@@ -137,7 +145,7 @@ fn reported(fault: Option<HealthFault>, apply_delay_ms: u64) -> NodeHealth {
 fn beside_a_witness(voter: &str, witness: &str) -> (RaftMetrics<U64>, Health<U64>) {
     let mut metrics = RaftMetrics { leader: Some(1), peers: [(2, peer()), (3, peer())].into(), ..metrics() };
     metrics.membership.membership = placed("abC", 1);
-    let peers = vec![(2, PeerCondition::of(voter)), (3, PeerCondition::of(witness))];
+    let peers = vec![(2, PeerStatus::of(voter)), (3, PeerStatus::of(witness))];
     (
         metrics,
         Health { own: reported(None, 0), peers, membership: Some(placed("abC", 1)), is_changing: false },
@@ -155,10 +163,10 @@ fn leader_exports_what_each_loss_would_do_until_it_steps_down() {
         "peer_witness_log_used_ratio node=1,peer=2",
     ];
     let (metrics, health) = beside_a_witness("far silent", "witness purged");
-    with_local_recorder(&recorder, || exporter.record_with(&metrics, Some(&health)));
+    with_local_recorder(&recorder, || record_with(&mut exporter, &metrics, &health));
     assert_eq!(series.map(value), [1.0; 4]);
     assert_eq!(value("node_loss node=1,member=1,outcome=survives"), 0.0);
-    with_local_recorder(&recorder, || exporter.record_with(&metrics, Some(&Health::default())));
+    with_local_recorder(&recorder, || record_with(&mut exporter, &metrics, &Health::default()));
     assert_eq!(series.map(|series| value(series).is_nan()), [true; 4]);
 }
 
@@ -179,7 +187,7 @@ fn recorded_series_match_the_catalogue() {
     let recorder = TestRecorder::default();
     let mut exporter = with_local_recorder(&recorder, MetricsExporter::new);
     let (metrics, health) = beside_a_witness("ok", "witness");
-    with_local_recorder(&recorder, || exporter.record_with(&metrics, Some(&health)));
+    with_local_recorder(&recorder, || record_with(&mut exporter, &metrics, &health));
     assert_matches_catalogue(&recorder, "node", SERIES);
 
     let recorder = TestRecorder::default();
@@ -270,7 +278,7 @@ fn former_members_are_not_recorded_after_their_reset() {
     let is_recorded = [7, 8, 8].map(|id| {
         let recorder = TestRecorder::default();
         recorder.record(&mut exporter, &with(id));
-        let health = Health::<U64> { peers: vec![(id, PeerCondition::of("mute"))], ..Health::default() };
+        let health = Health::<U64> { peers: vec![(id, PeerStatus::of("mute"))], ..Health::default() };
         with_local_recorder(&recorder, || host.record(1, [health].into_iter()));
         ["peer_active node=1,peer=7", "leader node=1,leader=7", "host_peer_apply_delay_seconds host=1,peer=7"]
             .map(|series| recorder.value(&format!("openconsensus_{series}")).is_some())
@@ -304,10 +312,10 @@ fn leader_exports_the_health_of_its_peers_until_it_steps_down() {
     let value = |series: &str| recorder.value(&format!("openconsensus_{series}")).unwrap();
     let leading = RaftMetrics { peers: [(2, peer()), (3, peer())].into(), ..metrics() };
     let peers =
-        vec![(2, peer_with(reported(Some(HealthFault::ApplyStalled), 7000))), (3, PeerCondition::of("mute"))];
+        vec![(2, peer_with(reported(Some(HealthFault::ApplyStalled), 7000))), (3, PeerStatus::of("mute"))];
     let health =
         Health { own: reported(Some(HealthFault::SnapshotFailing), 250), peers, ..Health::default() };
-    with_local_recorder(&recorder, || exporter.record_with(&leading, Some(&health)));
+    with_local_recorder(&recorder, || record_with(&mut exporter, &leading, &health));
     assert_eq!(value("fault node=1,fault=snapshot_failing"), 1.0);
     assert_eq!(value("fault node=1,fault=apply_stalled"), 0.0);
     assert_eq!(value("apply_delay_seconds node=1"), 0.25);
@@ -319,7 +327,7 @@ fn leader_exports_the_health_of_its_peers_until_it_steps_down() {
     assert!(value("peer_applied_index node=1,peer=3").is_nan());
     assert!(value("peer_apply_delay_seconds node=1,peer=3").is_nan());
 
-    with_local_recorder(&recorder, || exporter.record_with(&metrics(), Some(&Health::default())));
+    with_local_recorder(&recorder, || record_with(&mut exporter, &metrics(), &Health::default()));
     assert!(value("peer_fault node=1,peer=2,fault=apply_stalled").is_nan());
     assert!(value("peer_applied_index node=1,peer=2").is_nan());
 }
@@ -347,4 +355,21 @@ fn host_counts_faults_over_its_groups_and_resets_former_peers() {
     assert_eq!(value("faults host=1,fault=disk_slow"), 0.0);
     assert_eq!(value("peer_faults host=1,peer=2,fault=apply_stalled"), 0.0);
     assert!(value("peer_apply_delay_seconds host=1,peer=2").is_nan());
+}
+
+#[test]
+fn counters_go_on_when_a_node_restarts_within_the_process() {
+    let recorder = TestRecorder::default();
+    let mut metrics = metrics();
+    let mut totals = Vec::new();
+    for run in [[5, 7, 7], [0, 1, 2]] {
+        let exported = Exported::default();
+        for elections_won in run {
+            metrics.counters.elections_won = elections_won;
+            let sample = Sample { metrics: &metrics, health: None, has_diverged: None, clock_skew_ms: None };
+            with_local_recorder(&recorder, || MetricsExporter::new().record_sample(&sample, Some(&exported)));
+            totals.extend(recorder.value("openconsensus_elections_won_total node=1"));
+        }
+    }
+    assert_eq!(totals, [5.0, 7.0, 7.0, 7.0, 8.0, 9.0]);
 }

@@ -9,7 +9,7 @@ use super::{HealthFault, NodeHealth, PriorityWait};
 /// A leader's view of one peer. Promotion, the zone rule and the choice of a successor all read it. See
 /// [`Health::condition`](super::Health::condition).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerCondition {
+pub struct PeerStatus {
     pub(crate) reach: Reach,
     pub(crate) lag: Lag,
     pub(crate) holds: Holds,
@@ -24,8 +24,6 @@ pub struct PeerCondition {
     pub(crate) apply_timeouts: u64,
     /// See [`NodeHealth::is_only_outpaced`].
     pub(crate) is_outpaced: bool,
-    /// Its election would move log time forward.
-    pub(crate) is_clock_ahead: bool,
     pub(crate) has_paused_elections: bool,
     pub(crate) priority: u32,
     /// Set only in a [`Health`](super::Health).
@@ -87,7 +85,7 @@ pub(crate) enum Applies {
     Promptly,
 }
 
-impl PeerCondition {
+impl PeerStatus {
     /// Whether it responds to the leader, with the store that the membership names.
     pub fn is_reachable(&self) -> bool {
         Reach::Presumed <= self.reach
@@ -223,8 +221,7 @@ impl PeerCondition {
     /// How well it could lead. Greater is better, and earlier parts weigh more.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
         let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
-        let is_healthy = (!self.has_diverged(), self.is_prompt(), self.is_healthy(), !self.is_clock_ahead);
-        // A report has no room for both a fault and a pause, so a voter with any fault may be paused too.
+        let is_healthy = (!self.has_diverged(), self.is_prompt(), self.is_healthy());
         let is_wanted = (!self.has_paused_elections, !self.is_outpaced, self.reported_fault().is_none());
         let keeps_up = (is_healthy, self.applies == Applies::Promptly, self.lag == Lag::None, is_wanted);
         (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
@@ -232,7 +229,7 @@ impl PeerCondition {
 }
 
 #[cfg(test)]
-impl PeerCondition {
+impl PeerStatus {
     /// A healthy full node with a whole log of 100 entries, changed by each word of `words`.
     pub(crate) fn of(words: &str) -> Self {
         let report = NodeHealth { applied: Some(100), apply_delay_ms: 0, fault: None };
@@ -252,7 +249,6 @@ impl PeerCondition {
             priority,
             priority_wait: None,
             is_outpaced: false,
-            is_clock_ahead: false,
             has_paused_elections: false,
             is_witness: false,
             purged: None,
@@ -300,14 +296,14 @@ mod tests {
 
     #[test]
     fn each_condition_has_its_judgements_and_fault() {
-        type Judgement = fn(&PeerCondition) -> bool;
+        type Judgement = fn(&PeerStatus) -> bool;
         let judgements: [(&str, Judgement); 6] = [
-            ("acks", PeerCondition::can_acknowledge),
-            ("current", PeerCondition::is_current),
-            ("target", PeerCondition::can_take_over),
-            ("wins", PeerCondition::may_win),
-            ("fit", PeerCondition::is_fit),
-            ("cut", PeerCondition::may_be_cut_off),
+            ("acks", PeerStatus::can_acknowledge),
+            ("current", PeerStatus::is_current),
+            ("target", PeerStatus::can_take_over),
+            ("wins", PeerStatus::may_win),
+            ("fit", PeerStatus::is_fit),
+            ("cut", PeerStatus::may_be_cut_off),
         ];
         for (words, expected, fault) in [
             ("ok", "acks current target wins fit", ""),
@@ -331,7 +327,7 @@ mod tests {
             ("hung", "", "disk_stalled"),
             ("wiped", "", "data_lost"),
         ] {
-            let peer = PeerCondition::of(words);
+            let peer = PeerStatus::of(words);
             let held: Vec<_> = judgements.iter().filter(|(_, holds)| holds(&peer)).map(|it| it.0).collect();
             assert_eq!(
                 (&*held.join(" "), peer.fault().map_or("", HealthFault::name)),
@@ -363,7 +359,7 @@ mod tests {
             "witness",
         ];
         for pair in order.windows(2) {
-            assert!(PeerCondition::of(pair[1]).rank() < PeerCondition::of(pair[0]).rank(), "{pair:?}");
+            assert!(PeerStatus::of(pair[1]).rank() < PeerStatus::of(pair[0]).rank(), "{pair:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::types::{TypeConfig, ZoneLoss};
 
 use super::condition::{Holds, Reach};
-use super::{Health, PeerCondition};
+use super::{Health, PeerStatus};
 
 impl<C: TypeConfig> Health<C> {
     /// What the permanent loss of the members that `is_lost` selects would do now. Unlike
@@ -15,8 +15,7 @@ impl<C: TypeConfig> Health<C> {
     /// `None` unless this node leads, and until a new leader knows its peers.
     pub fn loss(&self, is_lost: impl Fn(C::NodeId) -> bool) -> Option<ZoneLoss> {
         let membership = self.membership.as_ref()?;
-        let peer_is =
-            |id, test: fn(&PeerCondition) -> bool| self.condition(id).is_none_or(|peer| test(&peer));
+        let peer_is = |id, test: fn(&PeerStatus) -> bool| self.condition(id).is_none_or(|peer| test(&peer));
         let survives = |id| !is_lost(id) && peer_is(id, |peer| peer.reach != Reach::DataLost);
         let is_up = |id| survives(id) && peer_is(id, |peer| peer.is_active() && !peer.is_stranded());
         let can_lead = |is_present: &dyn Fn(C::NodeId) -> bool| {
@@ -70,8 +69,8 @@ impl<C: TypeConfig> Health<C> {
             return false;
         };
         let Some(peer) = self.condition(id) else { return true };
-        let has_log = |peer: &PeerCondition| peer.is_log_current() || Holds::Committed <= peer.holds;
-        let covers = |(id, witness): &(C::NodeId, PeerCondition)| {
+        let has_log = |peer: &PeerStatus| peer.is_log_current() || Holds::Committed <= peer.holds;
+        let covers = |(id, witness): &(C::NodeId, PeerStatus)| {
             let is_usable = is_present(*id) && membership.is_voter(*id) && witness.reach != Reach::DataLost;
             is_usable && has_log(witness) && witness.has_entries_for(&peer)
         };
@@ -87,7 +86,7 @@ mod tests {
 
     /// The view of node 1, which leads.
     fn health(letters: &str, zones: u32, peers: &[&str]) -> Health<U64> {
-        let peers = (2..).zip(peers.iter().copied().map(PeerCondition::of)).collect();
+        let peers = (2..).zip(peers.iter().copied().map(PeerStatus::of)).collect();
         Health { peers, membership: Some(placed(letters, zones)), ..Health::default() }
     }
 

@@ -3,11 +3,11 @@
 use std::fmt;
 
 /// What a voter with a higher [priority](crate::guide::membership#election-priority) than its leader waits for.
-/// `Display` states the reason. See [`PeerCondition::priority_wait`](super::PeerCondition::priority_wait).
+/// `Display` states the reason. See [`PeerStatus::priority_wait`](super::PeerStatus::priority_wait).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PriorityWait {
-    /// It has not caught up, or has a [fault](super::PeerCondition::fault) that would delay clients.
+    /// It has not caught up, or has a [fault](super::PeerStatus::fault) that would delay clients.
     Unhealthy,
     /// Its elections are paused.
     Paused,

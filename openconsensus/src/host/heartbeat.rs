@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use crate::driver::monitor::{Actions, Outgoing};
 use crate::engine::Input;
+use crate::health::HealthFault;
 use crate::network::RaftNetwork;
 use crate::network::panics::contain;
 use crate::runtime::AsyncRuntime;
@@ -32,7 +33,12 @@ where
         let Some(host) = host.upgrade().filter(|host| !host.is_closed.load(Ordering::Relaxed)) else {
             return;
         };
-        let Actions { send, silent, wake, down, up } = lock(&host.state.monitor).tick(now);
+        let is_stalled = !lock(&host.state.stalled).is_empty();
+        let Actions { send, silent, wake, down, up } = {
+            let mut monitor = lock(&host.state.monitor);
+            monitor.fault = is_stalled.then_some(HealthFault::DiskStalled);
+            monitor.tick(now)
+        };
         for Outgoing { host, address, messages } in send {
             let _ = contain(host, || network.send(host, address.as_ref(), messages));
         }
@@ -40,7 +46,7 @@ where
         wake.into_iter().for_each(|group| host.send_input(group, Input::Wake));
         down.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostDown { host: peer }));
         up.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostUp { host: peer }));
-        if Arc::strong_count(&watching) == 1 && !lock(&host.state.stalled).is_empty() {
+        if Arc::strong_count(&watching) == 1 && is_stalled {
             let (watch, watching) = (stall::watch(Arc::downgrade(&host), clock.clone()), watching.clone());
             clock.spawn(async move {
                 watch.await;

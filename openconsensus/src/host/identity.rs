@@ -55,20 +55,23 @@ impl<C: TypeConfig> Host<C> {
 
     /// Handles the host heartbeats among `messages`, and retains only the group traffic of this deployment.
     pub(super) fn filter_incoming(&self, from: C::NodeId, messages: &mut Vec<Message<C>>) {
-        let needs_check = messages.iter().any(|message| message.between.is_none() || message.is_handshake());
+        let needs_check =
+            messages.iter().any(|message| message.route.is_none() || message.body.deployment().is_some());
         let mut monitor = lock(&self.inner.state.monitor);
         let mut silent = Vec::new();
         if needs_check {
             let now = self.inner.opener.now();
             messages.retain(|message| {
-                if message.is_of_other_deployment(monitor.identity.deployment) {
-                    monitor.reject_invitation(from);
+                if let Some(other) =
+                    message.body.deployment().filter(|it| it.conflicts_with(monitor.identity.deployment))
+                {
+                    monitor.reject_invitation(from, other);
                     return false;
                 }
-                if let (None, Some(message)) = (message.between, HostMessage::decode(message)) {
+                if let (None, Some(message)) = (message.route, HostMessage::of(message)) {
                     silent.extend(monitor.receive(now, from, message));
                 }
-                message.between.is_some()
+                message.route.is_some()
             });
         }
         let is_rejected = !messages.is_empty() && !monitor.admits(from);
@@ -76,7 +79,7 @@ impl<C: TypeConfig> Host<C> {
         drop(monitor);
         if is_rejected {
             // A host whose deployment id was corrected may send no heartbeat until it has joined a group.
-            messages.retain(|message| message.has_deployment_tag(local));
+            messages.retain(|message| message.body.deployment() == Some(local));
         }
         self.inner.on_silent_hosts(silent);
     }

@@ -1,6 +1,5 @@
 //! The settings of a host as a whole.
 
-use crate::config::NodeOptions;
 use crate::types::{DeploymentId, StoreId};
 
 /// Options for [`Host::start_with`](crate::Host::start_with).
@@ -12,17 +11,9 @@ pub struct HostOptions {
     pub(super) deployment: DeploymentId,
     pub(super) store: StoreId,
     pub(super) workers: Option<usize>,
-    pub(super) nodes: NodeOptions,
 }
 
 impl HostOptions {
-    /// Sets the options of all nodes on this host.
-    #[must_use]
-    pub fn nodes(mut self, options: NodeOptions) -> Self {
-        self.nodes = options;
-        self
-    }
-
     /// Sets how many tasks drive the groups; 0 means 1. The default is half of the runtime's
     /// [threads](crate::AsyncRuntime::threads), at most 16.
     #[must_use]

@@ -1,7 +1,7 @@
 //! Routes incoming messages to a host's nodes.
 
 use crate::error::Fatal;
-use crate::message::{Between, Body, InstallSnapshot, InstallSnapshotResponse, Message};
+use crate::message::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Route};
 use crate::runtime::SnapshotStream;
 use crate::sync::lock;
 use crate::types::{GroupId, TypeConfig};
@@ -17,7 +17,7 @@ impl<C: TypeConfig> Host<C> {
     pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
         self.filter_incoming(from, &mut messages);
         messages.retain(|message| {
-            let Some(nodes) = message.between else { return false };
+            let Some(nodes) = message.route else { return false };
             if C::host(nodes.from) != from {
                 tracing::warn!(
                     name: "raft.host.impostor", host = %self.id(), %from, node = %nodes.from,
@@ -36,7 +36,7 @@ impl<C: TypeConfig> Host<C> {
 
     /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and repeats it until
     /// the node responds. No other message opens a node: its recipient has been removed or is still opening.
-    fn on_invitation(&self, group: GroupId, nodes: Between<C>, inviter: Inviter) {
+    fn on_invitation(&self, group: GroupId, nodes: Route<C>, inviter: Inviter) {
         let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
         let is_local = C::host(nodes.to) == self.id();
         if !is_local || is_open || !self.inner.opener.accepts_invitation(group, nodes.to) {

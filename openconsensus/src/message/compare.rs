@@ -4,13 +4,12 @@ use crate::types::Index;
 use crate::types::compare::StateDigest;
 
 /// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the engine ignores it.
-///
-/// Earlier releases cannot decode these messages. So the leader polls each member with a [`ReadResponse`](super::Body::ReadResponse) whose id is
-/// `u64::MAX`, which they ignore, and sends these only to a member that has responded with a `Status`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Compare {
+    /// The leader asks a member for its `Status`, and shows that it still waits.
+    Poll,
     /// The leader asks for a digest of the state at `index`. It replaces any request with a lower number.
     Request {
         /// Numbers the requests of one leader, from 1.

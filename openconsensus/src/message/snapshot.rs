@@ -2,7 +2,7 @@
 
 use crate::types::{Index, LogId, LogTime, MembershipAt, Recipient, Term, TypeConfig};
 
-use super::{are_possible, is_in_reach, is_possible};
+use super::rules::{Check, check_id, check_term, require};
 
 /// What a snapshot covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,23 +67,23 @@ pub struct SnapshotPart {
     /// The stream's byte offset in the snapshot.
     pub start: u64,
     /// Whether this is an empty stream that probes for the receiver's offset.
-    #[doc(alias = "is_offset_probe")]
-    pub is_question: bool,
+    pub is_offset_probe: bool,
 }
 
 impl SnapshotPart {
     /// Whether this part starts a transfer.
     pub(crate) fn is_first(&self) -> bool {
-        self.start == 0 && !self.is_question
+        self.start == 0 && !self.is_offset_probe
     }
 }
 
 impl<C: TypeConfig> InstallSnapshot<C> {
-    /// Whether a correct leader could send this to a node in the term `own`.
-    pub(crate) fn is_possible(&self, own: Term) -> bool {
+    /// Checks that a correct leader could send this to a node in the term `own`.
+    pub(crate) fn check(&self, own: Term) -> Check {
         let (last, membership) = (self.meta.last, self.meta.membership.log_id);
         let is_in_order = last.term <= self.term && membership <= last && membership.index <= last.index;
-        is_in_order && are_possible(&[self.term]) && is_in_reach(own, self.term) && is_possible(last)
+        require(is_in_order, "its membership, last entry and term are out of order")?;
+        check_term(own, self.term).and(check_id(last))
     }
 }
 
@@ -114,6 +114,6 @@ pub struct ReceivedSnapshot {
 impl InstallSnapshotResponse {
     /// Whether a correct peer could send this to a node in the term `own`.
     pub(crate) fn is_possible(&self, own: Term) -> bool {
-        are_possible(&[self.term]) && is_in_reach(own, self.term)
+        check_term(own, self.term).is_ok()
     }
 }

@@ -13,8 +13,7 @@ use crate::types::{Membership, TypeConfig};
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
-#[doc(alias = "TransferStatus")]
-pub enum TransferAnswer<C: TypeConfig> {
+pub enum TransferStatus<C: TypeConfig> {
     /// It is in progress.
     Begun {
         /// The target.
@@ -26,7 +25,7 @@ pub enum TransferAnswer<C: TypeConfig> {
         leader: C::NodeId,
     },
     /// It was rejected or failed, and the leader is unchanged.
-    Refused(TransferRefusal<C>),
+    Refused(TransferRejection<C>),
 }
 
 /// Why a leadership transfer was rejected or failed.
@@ -39,8 +38,7 @@ pub enum TransferAnswer<C: TypeConfig> {
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
-#[doc(alias = "TransferRejection")]
-pub enum TransferRefusal<C: TypeConfig> {
+pub enum TransferRejection<C: TypeConfig> {
     /// Another transfer is in progress.
     InProgress {
         /// Its target.
@@ -82,19 +80,19 @@ pub enum TransferRefusal<C: TypeConfig> {
 impl<C: TypeConfig> TransferError<C> {
     /// Converts a leader's rejection into the caller's error. `membership` is the effective membership on the caller's
     /// node.
-    pub(crate) fn of(refusal: TransferRefusal<C>, membership: &Membership<C>) -> Self {
+    pub(crate) fn of(refusal: TransferRejection<C>, membership: &Membership<C>) -> Self {
         match refusal {
-            TransferRefusal::InProgress { target } => Self::InProgress { target },
-            TransferRefusal::NotAVoter { target } => {
+            TransferRejection::InProgress { target } => Self::InProgress { target },
+            TransferRejection::NotAVoter { target } => {
                 Self::NotAVoter { target, voters: membership.full_voters().collect() }
             }
-            TransferRefusal::NoTarget => Self::NoTarget,
-            TransferRefusal::NotActive { target } => Self::NotActive { target },
-            TransferRefusal::TooFarBehind { target, behind, limit } => {
+            TransferRejection::NoTarget => Self::NoTarget,
+            TransferRejection::NotActive { target } => Self::NotActive { target },
+            TransferRejection::TooFarBehind { target, behind, limit } => {
                 Self::TooFarBehind { target, behind, limit }
             }
-            TransferRefusal::TimedOut { target } => Self::TimedOut { target },
-            TransferRefusal::Declined { target } => Self::Declined { target },
+            TransferRejection::TimedOut { target } => Self::TimedOut { target },
+            TransferRejection::Declined { target } => Self::Declined { target },
         }
     }
 }

@@ -5,8 +5,7 @@ use crate::types::{Index, LogId, Term};
 /// Whether a leader has appended commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[doc(alias = "WriteResult")]
-pub enum WriteAnswer {
+pub enum WriteResult {
     /// They are in its log.
     Appended {
         /// The entry of the first one. The others follow it.
@@ -27,7 +26,22 @@ pub enum WriteAnswer {
         /// The last entry of its log.
         last: Index,
     },
-    /// Rejected: leadership is being transferred or has ended, the cluster is bootstrapping, or the schema version
-    /// cannot be used.
+    /// Rejected: leadership is being transferred or has ended, or the cluster is bootstrapping.
     NotLeader,
+}
+
+/// Why a leader accepts no such write at present.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum WriteRejection {
+    /// Not every member is known to support the commands' schema version.
+    SchemaUnsupported {
+        /// The nodes that hold it back.
+        reason: String,
+    },
+    /// Fewer zones are up than a commit requires.
+    ZonesUnavailable {
+        /// The zones that are down, and the remedy.
+        reason: String,
+    },
 }

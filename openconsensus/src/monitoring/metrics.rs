@@ -98,6 +98,7 @@ impl fmt::Display for ProgressName {
 /// The leader's view of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct PeerMetrics {
     /// Its replication state.
     pub progress: ProgressName,
@@ -140,8 +141,8 @@ pub struct PeerMetrics {
         deserialize = "C::NodeId: serde::Deserialize<'de>"
     ))
 )]
-#[doc(alias = "RejectedSender")]
-pub struct Stranger<C: TypeConfig> {
+#[non_exhaustive]
+pub struct RejectedSender<C: TypeConfig> {
     /// The id that it claims.
     pub id: C::NodeId,
     /// The recipient that it addressed.
@@ -161,13 +162,14 @@ pub struct Stranger<C: TypeConfig> {
         deserialize = "C::NodeId: serde::Deserialize<'de>, C::Node: serde::Deserialize<'de>"
     ))
 )]
+#[non_exhaustive]
 pub struct RaftMetrics<C: TypeConfig> {
     /// This node.
     pub id: C::NodeId,
     /// Its store id, which changes if the disk is wiped.
     pub store: StoreId,
     /// The latest rejected sender in the past minute. [`Counters::messages_refused`] counts the messages.
-    pub stranger: Option<Stranger<C>>,
+    pub stranger: Option<RejectedSender<C>>,
     /// Its role.
     pub role: RoleName,
     /// Whether it is quiesced, on a [`Host`](crate::Host). Its contact times are then meaningless.

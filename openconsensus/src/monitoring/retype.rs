@@ -1,12 +1,21 @@
-//! Converts values between two `TypeConfig`s that have the same node types. Not a stable API.
+//! Converts values between two `TypeConfig`s that have the same node types.
 //!
 //! The service crate converts them to a configuration of its own, so that its administration is compiled once, and not again in each
 //! application.
 
 use crate::health::Health;
 use crate::message::SnapshotMeta;
-use crate::monitoring::metrics::{RaftMetrics, Stranger};
+use crate::monitoring::metrics::{RaftMetrics, RejectedSender};
 use crate::types::{Membership, MembershipAt, MembershipChange, MembershipFields, TypeConfig};
+
+/// A value that depends only on the node types of its `TypeConfig`.
+pub trait Retype<C: TypeConfig> {
+    /// Its type under `D`.
+    type As<D: TypeConfig>;
+
+    /// The same value under `D`.
+    fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> Self::As<D>;
+}
 
 impl<C: TypeConfig> Membership<C> {
     fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(&self) -> Membership<D> {
@@ -22,9 +31,10 @@ impl<C: TypeConfig> MembershipAt<C> {
     }
 }
 
-impl<C: TypeConfig> MembershipChange<C> {
-    #[doc(hidden)]
-    pub fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> MembershipChange<D> {
+impl<C: TypeConfig> Retype<C> for MembershipChange<C> {
+    type As<D: TypeConfig> = MembershipChange<D>;
+
+    fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> MembershipChange<D> {
         match self {
             Self::AddLearners(nodes) => MembershipChange::AddLearners(nodes),
             Self::Promote(ids) => MembershipChange::Promote(ids),
@@ -39,27 +49,33 @@ impl<C: TypeConfig> MembershipChange<C> {
     }
 }
 
-impl<C: TypeConfig> SnapshotMeta<C> {
-    #[doc(hidden)]
-    pub fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(&self) -> SnapshotMeta<D> {
-        let Self { last, time, ref membership, size_bytes } = *self;
+impl<C: TypeConfig> Retype<C> for &SnapshotMeta<C> {
+    type As<D: TypeConfig> = SnapshotMeta<D>;
+
+    fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> SnapshotMeta<D> {
+        let SnapshotMeta { last, time, ref membership, size_bytes } = *self;
         SnapshotMeta { last, time, membership: membership.retype(), size_bytes }
     }
 }
 
-impl<C: TypeConfig> Health<C> {
-    #[doc(hidden)]
-    pub fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> Health<D> {
+impl<C: TypeConfig> Retype<C> for Health<C> {
+    type As<D: TypeConfig> = Health<D>;
+
+    fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> Health<D> {
         let Self { own, peers, membership, is_changing } = self;
         Health { own, peers, membership: membership.as_ref().map(Membership::retype), is_changing }
     }
 }
 
-impl<C: TypeConfig> RaftMetrics<C> {
-    #[doc(hidden)]
-    pub fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(&self) -> RaftMetrics<D> {
-        let stranger =
-            |Stranger::<C> { id, recipient, is_impossible }| Stranger { id, recipient, is_impossible };
+impl<C: TypeConfig> Retype<C> for &RaftMetrics<C> {
+    type As<D: TypeConfig> = RaftMetrics<D>;
+
+    fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> RaftMetrics<D> {
+        let stranger = |RejectedSender::<C> { id, recipient, is_impossible }| RejectedSender {
+            id,
+            recipient,
+            is_impossible,
+        };
         RaftMetrics {
             id: self.id,
             store: self.store,

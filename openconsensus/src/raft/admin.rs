@@ -294,7 +294,7 @@ impl<C: TypeConfig> Raft<C> {
     /// [`transfer_leadership`](Self::transfer_leadership). Does nothing on a leader or non-voter.
     ///
     /// With leases, it also does nothing for [`election_timeout_ms`](crate::Config::election_timeout_ms) after a
-    /// heartbeat or, unless it is [the only voter](crate::guide::reads#lease-reads), a restart. [`campaigns_refused`](crate::Counters::campaigns_refused) counts those calls.
+    /// heartbeat or, unless it is [the only voter](crate::guide::reads#lease-reads), a restart. [`campaigns_refused`](crate::monitoring::Counters::campaigns_refused) counts those calls.
     ///
     /// # Errors
     ///
@@ -333,10 +333,7 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::DiskFull { is_full }))
     }
 
-    /// Reports whether clients cannot reach this node at its address in the membership. While a full voter is silent, such a
-    /// leader gives way to a witness that passes a trial election. The service transfers leadership to the other voters itself.
-    #[doc(hidden)]
-    pub fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
+    pub(crate) fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
         self.push(Event::input(Input::Moved { has_moved }))
     }
 
@@ -361,7 +358,7 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// A value is invalid, or leases depend on it ([`ValidConfig::change`](crate::ValidConfig::change)). Nothing
+    /// A value is invalid, or leases depend on it ([`ValidConfig::change`](crate::engine::ValidConfig::change)). Nothing
     /// changed.
     pub fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {
         self.shared().reconfigure(config)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::driver::Awaited;
 use crate::engine::{Input, Reply};
 use crate::error::{ChangeMembershipError, ReadError, WaitError, check_member};
-use crate::health::PeerCondition;
+use crate::health::PeerStatus;
 use crate::monitoring::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
 use crate::types::{Index, LogId, Membership, MembershipAt, MembershipChange, TypeConfig, inserted};
@@ -61,10 +61,8 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Like [`change_membership`](Self::change_membership), but rejects a change that already holds. The exit
-    /// codes of the service's commands depend on that.
-    #[doc(hidden)]
-    pub async fn change_membership_once(
+    /// Like [`change_membership`](Self::change_membership), but rejects a change that already holds.
+    pub(crate) async fn change_membership_once(
         &self,
         change: MembershipChange<C>,
         expected: Option<LogId>,
@@ -84,7 +82,7 @@ impl<C: TypeConfig> Raft<C> {
     /// The node must be running with empty stores. Its id may be [that of a removed member](crate::guide::membership#reusing-a-node-id).
     ///
     /// With `wait`, it returns once the learner is
-    /// [current](PeerCondition::is_current) and can be promoted. Only the
+    /// [current](PeerStatus::is_current) and can be promoted. Only the
     /// leader accepts `wait`.
     ///
     /// # Errors
@@ -116,7 +114,7 @@ impl<C: TypeConfig> Raft<C> {
         Ok(log_id)
     }
 
-    /// Waits on the leader until a learner is [current](PeerCondition::is_current) and can be promoted.
+    /// Waits on the leader until a learner is [current](PeerStatus::is_current) and can be promoted.
     ///
     /// # Errors
     ///
@@ -156,7 +154,7 @@ impl<C: TypeConfig> Raft<C> {
                 *last = Some((peer.progress, peer.matched));
                 progress(&peer);
             }
-            let is_ready = |learner: PeerCondition| learner.has_caught_up() && !learner.is_stalled();
+            let is_ready = |learner: PeerStatus| learner.has_caught_up() && !learner.is_stalled();
             // A promotion also needs a response that proves contact, which that to a probe does not.
             peer.contact_ms.is_some() && self.metrics().health().condition(id).is_some_and(is_ready)
         };

@@ -24,7 +24,7 @@ pub enum Freshness {
     /// It may be stale if clock rates differ by more than
     /// [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), or if a machine's suspension goes
     /// undetected. Process pauses, elections, transfers, restarts and membership changes are safe. See
-    /// [`lease_ms`](crate::RaftMetrics::lease_ms) and [`reads_by_lease`](crate::Counters::reads_by_lease).
+    /// [`lease_ms`](crate::RaftMetrics::lease_ms) and [`reads_by_lease`](crate::monitoring::Counters::reads_by_lease).
     #[doc(alias = "LeaseRead")]
     LatestByLease,
     /// Bounded staleness: sees every write acknowledged at least this long before the call. Contacts the leader only if

@@ -59,7 +59,7 @@ impl<C: TypeConfig> Raft<C> {
                 return Ok(InstallSnapshotResponse { term: request.term, installed: None, received });
             }
             // The install has ended, so ask the engine for its result.
-            request.part.is_question = true;
+            request.part.is_offset_probe = true;
             data = snapshot_stream(futures::stream::empty());
         }
         let install = Input::InstallSnapshot { request: UNASSIGNED_ID, snapshot: request };

@@ -18,6 +18,8 @@ pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<Published<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
     has_diverged: Arc<Mutex<Option<bool>>>,
+    #[cfg(feature = "metrics")]
+    exported: Arc<crate::export::Exported>,
     /// A watch may move to another thread even if the runtime may not.
     clock: IfThreadSafe<dyn Clock>,
 }
@@ -29,8 +31,15 @@ impl<C: TypeConfig> MetricsWatch<C> {
             watch: Watch::new(shared.watch.clone()),
             host_histograms: shared.host_histograms.clone(),
             has_diverged: shared.has_diverged.clone(),
+            #[cfg(feature = "metrics")]
+            exported: shared.exported.clone(),
             clock: IfThreadSafe::new(&shared.clock),
         }
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn exported(&self) -> &crate::export::Exported {
+        &self.exported
     }
 
     fn complete(&self, published: &Published<C>) -> Arc<RaftMetrics<C>> {
@@ -87,6 +96,8 @@ impl<C: TypeConfig> Clone for MetricsWatch<C> {
             watch: self.watch.clone(),
             host_histograms: self.host_histograms.clone(),
             has_diverged: self.has_diverged.clone(),
+            #[cfg(feature = "metrics")]
+            exported: self.exported.clone(),
             clock: self.clock.clone(),
         }
     }

@@ -165,10 +165,7 @@ impl<C: TypeConfig> Default for Sessions<C> {
 }
 
 impl<C: TypeConfig> Sessions<C> {
-    /// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that method, but passes on the sessions.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn avoiding_replay(self) -> Self {
+    pub(crate) fn avoiding_replay(self) -> Self {
         Self { avoids_replay: true, ..self }
     }
 }
@@ -348,9 +345,8 @@ impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
 }
 
 impl<C: TypeConfig> Sessions<C> {
-    /// As `==`, with `same` for the responses. For the conformance suites.
-    #[doc(hidden)]
-    pub fn eq_by(&self, other: &Self, same: impl Fn(&C::Response, &C::Response) -> bool) -> bool {
+    /// As `==`, with `same` for the responses.
+    pub(crate) fn eq_by(&self, other: &Self, same: impl Fn(&C::Response, &C::Response) -> bool) -> bool {
         let same_slot = |one: &Slot<_>, other: &Slot<_>| match (one, other) {
             (Slot::Known(one), Slot::Known(other)) => same(one, other),
             (Slot::Pending(one), Slot::Pending(other)) => one == other,

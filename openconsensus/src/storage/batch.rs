@@ -178,9 +178,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
         Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
     }
 
-    /// Returns a flag that [`session_rows`](Self::session_rows) sets. Not a stable API.
-    #[doc(hidden)]
-    pub fn probe_session_rows(&mut self) -> Arc<AtomicBool> {
+    pub(crate) fn probe_session_rows(&mut self) -> Arc<AtomicBool> {
         self.are_rows_taken.get_or_insert_default().clone()
     }
 

@@ -6,7 +6,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::RepairError;
-use crate::message::TERM_LEAP_MAX;
+use crate::message::rules::TERM_LEAP_MAX;
 use crate::types::{HardState, Term, TypeConfig};
 
 /// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time of the year 2097.
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn no_clock_or_floor_yields_a_term_that_empty_nodes_reject() {
         for term in [first(0, 1 << 35), first(FIRST_TERM_MAX - 1, 0)] {
-            assert!(Message::<U64>::new(term.unwrap() + 100_000_000, Body::TimeoutNow).is_possible(0));
+            assert!(Message::<U64>::new(term.unwrap() + 100_000_000, Body::TimeoutNow).check(0).is_ok());
         }
         for floor in [FIRST_TERM_MAX, Term::MAX] {
             assert!(matches!(first(floor, 0), Err(RepairError::TermTooHigh { .. })));

@@ -14,17 +14,18 @@ mod wire;
 use std::future::ready;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
 use anyerror::AnyError;
 use bytes::Bytes;
 
-use crate::codec::form::{Field, Kind};
+use crate::codec::form::{Field, Kind, Undecodable};
 use crate::codec::{CommandGuard, EntryCodec};
 use crate::config::Config;
 use crate::host::Host;
-use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
+use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, OLD_PEER};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
@@ -41,7 +42,7 @@ use inbound::{BATCH_BYTES_MAX, Inbound};
 use own_address::OwnAddress;
 use replies::Replies;
 use uploads::Uploads;
-use wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS, VERSION_3_IDS};
+use wire::{Header, Piece, Request, Response};
 
 /// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
 const DOWN_FOR: Duration = Duration::from_millis(500);
@@ -124,6 +125,7 @@ struct Inner<C: TypeConfig, K> {
     inbound: Inbound<C>,
     replies: Replies<C>,
     uploads: Uploads,
+    has_logged_old_peer: AtomicBool,
 }
 
 impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
@@ -157,7 +159,16 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
         let lanes = Lanes::new(executor.clone(), binding, client.clone(), limits);
         let replies = Replies::new(executor.clone(), client.call_bytes_max);
         let (inbound, uploads) = (Inbound::new(executor.clone(), timeout), Uploads::new(executor, timeout));
-        Self { inner: Arc::new(Inner { client, lanes, inbound, replies, uploads }) }
+        Self {
+            inner: Arc::new(Inner {
+                client,
+                lanes,
+                inbound,
+                replies,
+                uploads,
+                has_logged_old_peer: AtomicBool::new(false),
+            }),
+        }
     }
 
     /// Connects the node that this network was given to. Until then, peers cannot reach it. Does not keep it
@@ -197,7 +208,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
 
 impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
     async fn respond(&self, request: Bytes) -> io::Result<Response> {
-        let (header, request) = Request::decode(request)?;
+        let (header, request) = match Request::decode(request) {
+            Err(Undecodable::OldPeer) => return Ok(self.reject_old_peer()),
+            decoded => decoded?,
+        };
         let receiver =
             self.lanes.receiver().ok_or_else(|| not_connected("its network is not attached to a node"))?;
         // This comes first, because the caller may want the node that has replaced this one.
@@ -216,7 +230,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
             Request::Messages(position, piece) => self.receive(&*receiver, header, position, piece).await?,
             Request::Begin(id, snapshot) => {
                 let snapshot = InstallSnapshot::from_bytes::<K>(snapshot)?;
-                let (chunks, data) = Chunks::new(id >> 64 == VERSION_3_IDS);
+                let (chunks, data) = Chunks::new();
                 let install = async move {
                     let response =
                         receiver.receive_snapshot(snapshot, data).await.map_err(io::Error::other)?;
@@ -227,6 +241,15 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
             Request::Chunk(id, piece) => self.uploads.accept(id, piece).await,
             Request::Abort(id) => self.uploads.abort(id),
         })
+    }
+
+    /// The caller logs the response. Its own rejection of this node's calls says less.
+    #[cold]
+    fn reject_old_peer(&self) -> Response {
+        if !self.has_logged_old_peer.swap(true, Ordering::Relaxed) {
+            tracing::error!(name: "raft.network.old_peer", node = %self.client.id, "rejecting calls: {OLD_PEER}");
+        }
+        Response::Refused(format!("node {} rejects this node: {OLD_PEER}", self.client.id))
     }
 
     /// Delivers a batch once it is complete and its turn has come.
@@ -241,7 +264,6 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         // A slice would keep the whole request in memory.
         let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
         self.client.address.on_heard(from);
-        let is_version_2 = VERSION_2_NUMBERS <= position.number;
         let whole = (piece.offset == 0 && piece.is_last).then(|| piece.data.clone());
         // The request's checksum covers a whole batch. One in pieces needs its own, which also covers their order.
         let decode = |bytes| Kind::Messages.decode_intact(bytes, Field::<C, K, _>::take);
@@ -251,14 +273,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         let overtake_after = election_timeout.filter(|_| is_small).map(|timeout| timeout / OVERTAKE_DIVISOR);
         let batch = match self.inbound.accept(from, node, position, piece, overtake_after).await {
             Ok(Some(batch)) => batch,
-            Ok(None) => return Ok(if is_version_2 { Response::Stored } else { Response::Ready }),
+            Ok(None) => return Ok(Response::Stored),
             Err(reason) => return Ok(Response::Failed(reason)),
         };
         let messages = whole.map_or_else(|| ByteForm::from_bytes::<K>(batch), Ok)?;
         // The time ends first for heartbeats, so one heartbeat's reply is usually the only extra call.
         let callable_for = election_timeout.unwrap_or_else(default_election_timeout)
             * (CALLABLE_ELECTION_TIMEOUTS + u32::from(!is_small));
-        let awaited = if is_version_2 && self.lanes.has_reached(from, callable_for) {
+        let awaited = if self.lanes.has_reached(from, callable_for) {
             self.replies.expect(from, &messages, position.preceding)
         } else {
             None

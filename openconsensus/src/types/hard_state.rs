@@ -30,6 +30,8 @@ pub struct HardState<C: TypeConfig> {
     pub contradicted_at: Option<LogId>,
     /// The index at which a majority found that this replica's state differs.
     pub diverged_at: Option<Index>,
+    /// By how much [log time](crate::guide::time) lags the wall clocks for good, because no majority has confirmed a downtime.
+    pub forfeited_ms: u64,
 }
 
 impl<C: TypeConfig> HardState<C> {
@@ -51,6 +53,7 @@ impl<C: TypeConfig> Default for HardState<C> {
             promise_ms: 0,
             contradicted_at: None,
             diverged_at: None,
+            forfeited_ms: 0,
         }
     }
 }

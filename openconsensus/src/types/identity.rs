@@ -6,6 +6,7 @@ mod bits;
 use std::fmt;
 
 use super::ids::{GroupId, LogId};
+use super::log_time::LogTime;
 
 /// A random 128-bit cluster id, generated at bootstrap and stored in every membership. It keeps clusters with the same
 /// name and node ids apart.
@@ -22,7 +23,7 @@ pub struct StoreId([u64; 2]);
 pub struct DeploymentId([u64; 2]);
 
 /// The identity that a [`Host`](crate::Host) announces in its heartbeats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct HostIdentity {
@@ -173,30 +174,22 @@ pub struct Recipient {
 /// A node's response to an identity request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Introduction {
+pub struct NodeIdentity {
     /// The node's store id.
     pub store: StoreId,
     /// The node's cluster, or [`ClusterId::NONE`] if it has joined none.
     pub cluster: ClusterId,
-    /// Whether it is bootstrapping a cluster. Together with the sender's own `cluster`, it instead marks an empty
-    /// node that was asked under the id of a former member, and can take that id.
-    pub is_founding: bool,
+    /// Whether it is bootstrapping a cluster.
+    pub is_bootstrapping: bool,
+    /// Whether it is empty, was asked under the id of a former member, and can take that id.
+    pub is_returning: bool,
+    /// Its wall clock, if it has one. A founder starts log time where a majority's clocks are.
+    pub wall: Option<LogTime>,
 }
 
-impl Introduction {
-    /// The response of an empty node that can take a former member's id in `cluster`. Releases before 0.1.5 cannot,
-    /// and never send it: a node that bootstraps has no cluster.
-    pub(crate) fn of_returning(store: StoreId, cluster: ClusterId) -> Self {
-        Self { store, cluster, is_founding: true }
-    }
-
-    /// The first meaning of `is_founding`. [`of_returning`](Self::of_returning) builds the second.
-    pub(crate) fn is_bootstrapping(self) -> bool {
-        self.is_founding && self.cluster.is_none()
-    }
-
+impl NodeIdentity {
     /// Whether the node belongs to no cluster, and is not bootstrapping one.
     pub(crate) fn is_free(self) -> bool {
-        self.cluster.is_none() && !self.is_founding
+        self.cluster.is_none() && !self.is_bootstrapping
     }
 }

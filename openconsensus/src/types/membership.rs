@@ -263,17 +263,6 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.members.iter().any(|(_, store)| store.is_some_and(StoreId::is_witness))
     }
 
-    /// Whether it has a witness or a zone, which every member must support.
-    pub(crate) fn has_placement(&self) -> bool {
-        self.parts.zones.is_some() || self.has_witness()
-    }
-
-    /// Whether the members have confirmed their support for `change` before. The first witness may have joined without a response from a
-    /// member that was leaving, so it is no evidence for zones.
-    pub(crate) fn has_confirmed_support(&self, change: &MembershipChange<C>) -> bool {
-        self.parts.zones.is_some() || !change.concerns_zones() && self.has_witness()
-    }
-
     /// Checks that the final voters include a full one, and that the zones are valid.
     pub(crate) fn check_placement(&self) -> Result<(), String> {
         let voters = if self.goal().is_empty() { self.voters() } else { self.goal() };

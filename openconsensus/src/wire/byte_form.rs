@@ -1,5 +1,6 @@
 //! `ByteForm`: the library's own types as bytes, for stores and transports.
 
+pub(crate) mod batch;
 mod hard_state;
 mod tables;
 
@@ -43,7 +44,7 @@ pub trait ByteForm<C: TypeConfig>: Sized + sealed::Sealed<C> {
     /// The kinds are those that the storage traits require:
     ///
     /// * [`InvalidData`](io::ErrorKind::InvalidData): the bytes are corrupt or truncated.
-    /// * [`Unsupported`](io::ErrorKind::Unsupported): they are intact, but of a newer version or another type, or `K` rejects them.
+    /// * [`Unsupported`](io::ErrorKind::Unsupported): they are intact, but of another version or type, or `K` rejects them.
     fn from_bytes<K: EntryCodec<C>>(bytes: impl Into<Bytes>) -> io::Result<Self>;
 }
 

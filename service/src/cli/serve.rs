@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{BoolishValueParser, PossibleValuesParser, StringValueParser, TypedValueParser};
-use openconsensus::{ClusterId, NodeOptions, SnapshotPolicy};
+use openconsensus::{ClusterId, SnapshotPolicy};
 use openconsensus_network_grpc::cluster::parse_id;
 use tokio::runtime::Runtime;
 
@@ -123,7 +123,7 @@ pub struct ServeArgs<P: Service> {
     #[command(flatten, next_help_heading = "Timeouts and limits")]
     config: ConfigArgs,
     /// Whether `--snapshot-after` and `--snapshot-after-bytes` also wait until the entries are as large as the latest
-    /// snapshot (proportional), or not (fixed). Default: proportional for a trigger at its default, otherwise fixed.
+    /// snapshot (proportional), or not (fixed). Default: proportional.
     /// It has no effect on a state that is stored once, as on redb or fjall
     #[arg(long, help_heading = "Timeouts and limits", value_name = "POLICY", value_parser = snapshot_policy_parser())]
     snapshot_policy: Option<SnapshotPolicy>,
@@ -172,12 +172,8 @@ impl<P: Service> ServeArgs<P> {
     ///
     /// The TLS files are invalid, or a flag needs a feature that is off.
     pub fn builder(&self, store: impl Into<P::Store>) -> Result<NodeBuilder<P>> {
-        let options =
-            self.log_hold_bytes.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
-        let options = self.snapshot_policy.into_iter().fold(options, NodeOptions::snapshot_policy);
         let mut builder = NodeBuilder::new(store, &self.cluster, &self.data_dir, &self.listen)
             .config_args(self.config.clone())
-            .node_options(options)
             .election_priority(self.election_priority.concat())
             .disk_reserve_bytes(self.disk_reserve_bytes)
             .client_connections_max(self.client_connections)
@@ -197,6 +193,8 @@ impl<P: Service> ServeArgs<P> {
         let plan = &mut builder.plan;
         plan.forbids_bootstrap = self.no_bootstrap;
         plan.required_cluster = self.require_cluster_id;
+        plan.log_hold_bytes = self.log_hold_bytes;
+        plan.snapshot_policy = self.snapshot_policy;
         plan.keeps_slow_leader = self.no_slow_leader_transfer;
         plan.advertise.clone_from(&self.advertise);
         plan.log_segment_bytes = self.log_segment_bytes;

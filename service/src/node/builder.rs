@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use openconsensus::{ClusterId, Config, NodeOptions};
+use openconsensus::{ClusterId, Config};
 use openconsensus_network_grpc::Services;
 
 use super::leader::LeaderTask;
@@ -123,7 +123,7 @@ impl<P: Service> NodeBuilder<P> {
     }
 
     /// Keeps leadership on this node even if another voter is faster. A stuck leader still gives it up. See
-    /// [`NodeOptions::without_slow_leader_transfer`].
+    /// [`Tuning::slow_leader_transfer`](crate::Tuning::slow_leader_transfer).
     pub fn no_slow_leader_transfer(mut self) -> Self {
         self.plan.keeps_slow_leader = true;
         self
@@ -159,12 +159,6 @@ impl<P: Service> NodeBuilder<P> {
     pub fn config_args(mut self, args: ConfigArgs) -> Self {
         self.plan.config = args.config();
         self.plan.args = Some(args);
-        self
-    }
-
-    /// Sets the further options of Raft.
-    pub fn node_options(mut self, options: NodeOptions) -> Self {
-        self.plan.node_options = options;
         self
     }
 

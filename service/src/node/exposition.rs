@@ -8,6 +8,7 @@ use crate::server::AnyRaft;
 use crate::tls::Tls;
 use hyper::StatusCode;
 use openconsensus::export::MetricsExporter;
+use openconsensus::unstable::record_scrape;
 use serde_json::json;
 
 use super::discovery::Discovery;
@@ -75,9 +76,8 @@ impl Exposition {
         let mut exporter = self.exporter.lock().unwrap_or_else(PoisonError::into_inner);
         let mut scrape = Scrape::default();
         let (raft, metrics) = (&self.raft, self.raft.latest_metrics());
-        exporter.forget_former_members(&metrics);
         scrape.record(|| {
-            exporter.record_all(&metrics, &raft.health(), raft.has_diverged(), raft.clock_skew_ms())
+            record_scrape(&mut exporter, &metrics, &raft.health(), raft.has_diverged(), raft.clock_skew_ms())
         });
         self.usage.add_to(&mut scrape, metrics.id, disk);
         self.usage.add_pin(&mut scrape, metrics.id, self.discovery.required_cluster());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use openconsensus::{ClusterId, Config, NodeOptions, check_zone_name};
+use openconsensus::{ClusterId, Config, SnapshotPolicy, check_zone_name};
 use openconsensus_wal::WalOptions;
 
 use super::discovery::{FoundsAlone, evictions, last_peers};
@@ -82,7 +82,8 @@ pub(crate) struct Plan {
     pub(super) config: Config,
     /// The flags from which `config` was derived, if any.
     pub(super) args: Option<ConfigArgs>,
-    pub(super) node_options: NodeOptions,
+    pub(crate) log_hold_bytes: Option<u64>,
+    pub(crate) snapshot_policy: Option<SnapshotPolicy>,
     /// By address. If empty, those of the application apply.
     pub(super) priorities: Vec<(String, u32)>,
     pub(crate) keeps_slow_leader: bool,
@@ -119,7 +120,8 @@ impl Plan {
             peer_via: NodeList::default(),
             config: ConfigArgs::default().config(),
             args: Some(ConfigArgs::default()),
-            node_options: NodeOptions::default(),
+            log_hold_bytes: None,
+            snapshot_policy: None,
             priorities: Vec::new(),
             keeps_slow_leader: false,
             client_connections: CLIENT_CONNECTIONS,
@@ -150,13 +152,15 @@ impl Plan {
         FoundsAlone::of(address, &self.peers(), init, forbids_bootstrap)
     }
 
-    /// `node_options`, with the settings that have builder methods of their own.
-    pub(super) fn raft_options(&self) -> NodeOptions {
-        let mut options = self.node_options.clone();
-        if !self.priorities.is_empty() {
-            options = options.priorities_by_address(self.priorities.iter().cloned().collect());
-        }
-        if self.keeps_slow_leader { options.without_slow_leader_transfer() } else { options }
+    /// `config`, with the settings that an operator may give even if the program has replaced it.
+    pub(super) fn raft_config(&self) -> Config {
+        let mut config = self.config.clone();
+        config.snapshot_policy = self.snapshot_policy.unwrap_or(config.snapshot_policy);
+        config.tuning.log_hold_bytes_max = self.log_hold_bytes.or(config.tuning.log_hold_bytes_max);
+        config.tuning.slow_leader_transfer &= !self.keeps_slow_leader;
+        config.unstable.priorities_by_address =
+            (!self.priorities.is_empty()).then(|| BTreeMap::from_iter(self.priorities.clone()).into());
+        config
     }
 
     /// The TLS settings towards peers. A certificate cannot name a generated id, and with expected addresses any peer may have one.

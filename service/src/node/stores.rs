@@ -39,14 +39,12 @@ impl<S: Store> Stores<S> {
         plan: &Plan,
         network: GrpcNetwork<S::Types, S::Codec>,
     ) -> Result<Raft<S::Types>> {
-        let (config, options) = (plan.config.clone(), plan.raft_options());
+        let config = plan.raft_config();
         let runtime = HeldRuntime::new(plan);
         let started = match self {
-            Self::Full(log, state) => {
-                Raft::start_with(id, config, runtime.clone(), network, log, state, options).await
-            }
+            Self::Full(log, state) => Raft::start(id, config, runtime.clone(), network, log, state).await,
             Self::Witness(witness::Stores { log, state, .. }) => {
-                Raft::start_with(id, config, runtime.clone(), network, log, state, options).await
+                Raft::start(id, config, runtime.clone(), network, log, state).await
             }
         };
         let raft = started.map_err(start_failure)?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use openconsensus::unstable::{Retype, change_membership_once, set_moved};
 use openconsensus::{
     ChangeMembershipError, Config, ConfigError, Fatal, ForgetLeaderError, Freshness, Health, Index,
     InitializeError, LogId, MembershipChange, PurgeError, Raft, RaftMetrics, SessionId, Snapshot,
@@ -146,7 +147,7 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
         change: MembershipChange<Untyped>,
         expected: Option<LogId>,
     ) -> BoxFuture<'_, Changed> {
-        Box::pin(async move { Ok(self.change_membership_once(change.retype(), expected).await?) })
+        Box::pin(async move { Ok(change_membership_once(self, change.retype(), expected).await?) })
     }
 
     fn add_learner(&self, id: u64, address: String, wait: Option<Duration>) -> BoxFuture<'_, Changed> {
@@ -214,7 +215,7 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
     }
 
     fn set_moved(&self, has_moved: bool) -> Result<(), Fatal> {
-        self.set_moved(has_moved)
+        set_moved(self, has_moved)
     }
 
     fn config(&self) -> Config {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use openconsensus::{Health, HealthFault, NodeHealth};
+use openconsensus::monitoring::NodeHealth;
+use openconsensus::{Health, HealthFault};
 
 use super::{AnyRaft, NetworkStatus};
 use crate::proto::{self, NodeStatus};

@@ -7,7 +7,8 @@ mod losses;
 
 use std::collections::BTreeMap;
 
-use openconsensus::{Histograms, PeerMetrics, RaftMetrics, Standing};
+use openconsensus::monitoring::{Histograms, PeerMetrics};
+use openconsensus::{RaftMetrics, Standing};
 
 use super::health::HealthTracker;
 use super::{AnyRaft, NetworkStatus, NodeInfo};
@@ -208,7 +209,7 @@ fn peers<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Vec<PeerStatus> {
 }
 
 fn latencies<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Vec<Latency> {
-    let Histograms { writes, reads, disk, apply } = &*metrics.histograms;
+    let Histograms { writes, reads, disk, apply, .. } = &*metrics.histograms;
     let all = [
         ("write.queued", &writes.queued),
         ("write.stable", &writes.stable),
@@ -245,8 +246,8 @@ fn queues<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Queues {
         uncommitted_bytes: queues.uncommitted_bytes,
         received_bytes: queues.received_bytes,
         apply_backlog_bytes: queues.apply_backlog_bytes,
-        reads_under_way: queues.reads_under_way,
-        requests_under_way: queues.requests_under_way,
+        reads_under_way: queues.pending_reads,
+        requests_under_way: queues.pending_requests,
     }
 }
 

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use openconsensus::unstable::Retype;
 use openconsensus::{Snapshot, SnapshotMeta, SnapshotStream, snapshot_stream};
 use openconsensus_store_common::invalid_data;
 use openconsensus_store_state::{Codec, snapshot, unsupported};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use clap::Args;
-use openconsensus::{Config, DeploymentId, HostOptions, NodeOptions, StoreId};
+use openconsensus::{Config, DeploymentId, HostOptions, StoreId};
 use openconsensus_service::cli::ServeArgs;
 use openconsensus_service::settings::ConfigArgs;
 use openconsensus_service::{Application, Autopilot};
@@ -30,9 +30,6 @@ fn names(cell: &str) -> impl Iterator<Item = String> {
 
 /// Converts a cell such as "1,000" or "4 MiB" to the form of [`Defaults`].
 fn default_of(cell: &str) -> String {
-    if let Some(round) = cell.strip_suffix(" + 1") {
-        return (default_of(round).parse::<u64>().unwrap() + 1).to_string();
-    }
     match (cell, cell.strip_suffix(" MiB")) {
         (_, Some(mib)) => (mib.parse::<u64>().unwrap() << 20).to_string(),
         ("none", _) => String::new(),
@@ -52,14 +49,13 @@ fn fields(value: &impl Debug) -> Defaults {
     let no_ids = [format!("{:?}", DeploymentId::default()), format!("{:?}", StoreId::default())];
     let debug = format!("{value:?}").replace(" {", ",").replace(" }", "");
     let fields = debug.split(", ").filter_map(|field| field.split_once(": "));
-    // One only groups other fields. The others are private, and set by hidden methods, or under other names.
-    let unlisted =
-        ["tuning", "lacks_load_control", "keeps_slow_leader", "former_members_max", "priorities_by_address"];
+    // Two only group other fields, and the others are unstable.
+    let unlisted = ["tuning", "unstable", "former_members_max", "priorities_by_address"];
     let settings = fields.filter(|(name, _)| !unlisted.contains(name));
     let defaults = settings.map(|(name, value)| {
-        let is_unset = ["None", "NodeOptions"].contains(&value) || no_ids.iter().any(|id| id == value);
+        let is_unset = value == "None" || no_ids.iter().any(|id| id == value);
         let value = if is_unset { "" } else { value.trim_start_matches("Some(").trim_end_matches(')') };
-        (name.to_owned(), value.to_owned())
+        (name.to_owned(), value.to_lowercase())
     });
     defaults.collect()
 }
@@ -78,15 +74,13 @@ fn assert_documented(page: &Defaults, code: &Defaults) {
 #[test]
 fn the_library_has_the_documented_settings() {
     let mut code = fields(&Config::default());
-    code.extend(fields(&NodeOptions::default()));
     code.extend(fields(&HostOptions::default()));
     assert_documented(&column(1), &code);
 }
 
 #[test]
 fn a_service_has_the_documented_settings() {
-    let mut code = fields(&ConfigArgs::default().config());
-    code.extend(fields(&NodeOptions::default()));
+    let code = fields(&ConfigArgs::default().config());
     assert_documented(&column(2), &code);
 }
 
@@ -99,7 +93,8 @@ fn serve_has_the_documented_flags_and_variables() {
         let names = variable.into_iter().chain(flag.get_long().map(|name| format!("--{name}")));
         code.extend(names.map(|name| (name, default.to_owned())));
     }
-    // The policy has these defaults, and the flags have none.
+    // These flags have no defaults of their own.
+    code.insert("--snapshot-policy".into(), fields(&Config::default())["snapshot_policy"].clone());
     let autopilot = fields(&Autopilot::new(3).unwrap());
     for time in ["stable", "dead"] {
         let seconds = autopilot[&format!("{time}_time")].trim_end_matches('s');

@@ -57,7 +57,7 @@ pub(crate) fn catch_corruption<T>(
 }
 
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    openconsensus::panic_message(panic).unwrap_or("no reason given")
+    openconsensus::unstable::panic_message(panic).unwrap_or("no reason given")
 }
 
 /// Converts an error of redb, and keeps the kind of an operating system error.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
+use openconsensus::unstable::avoiding_replay;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSend, Owner, RaftStateMachine, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
@@ -62,7 +63,7 @@ where
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.thread.handle().read(|store| Ok(Some(store.sessions()?.avoiding_replay())))
+        self.thread.handle().read(|store| Ok(Some(avoiding_replay(store.sessions()?))))
     }
 
     fn owner(&self) -> Option<Owner> {

@@ -3,9 +3,10 @@
 use std::io;
 
 use bytes::Bytes;
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
     AppliedState, ApplyBatch, ClusterId, CodecError, CommandGuard, Entry, EntryCodec, HardState, Index,
-    LogId, LogTime, Membership, MembershipAt, Payload, SessionCommand, SessionRow, Sessions, Term,
+    LogId, LogTime, Membership, MembershipAt, Payload, SessionRow, Sessions, Term,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -78,11 +79,20 @@ impl<C: SendConfig> Codec<C> {
 
     /// Appends `state` as the last field of a record.
     pub fn encode_hard_state(&self, out: &mut Vec<u8>, state: &HardState<C>) -> io::Result<()> {
-        let HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } =
-            *state;
+        let HardState {
+            term,
+            voted_for,
+            commit,
+            store,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            forfeited_ms,
+        } = *state;
         if 1 < state.version() || term == HARD_STATE_MARK {
             encode(out, &(HARD_STATE_MARK, HARD_STATE_VERSION))?;
-            encode(out, &(cluster, promise_ms, contradicted_at, diverged_at))?;
+            encode(out, &(cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms))?;
         }
         encode(out, &(term, voted_for.is_some()))?;
         let tail = (commit, store);
@@ -94,7 +104,7 @@ impl<C: SendConfig> Codec<C> {
 
     /// The inverse of [`encode_hard_state`](Self::encode_hard_state).
     pub fn decode_hard_state(&self, mut bytes: &[u8]) -> io::Result<HardState<C>> {
-        let (mut term, mut later): (Term, _) = (take(&mut bytes)?, (ClusterId::NONE, 0, None, None));
+        let (mut term, mut later): (Term, _) = (take(&mut bytes)?, (ClusterId::NONE, 0, None, None, 0));
         if term == HARD_STATE_MARK {
             let version: u8 = take(&mut bytes)?;
             if version != HARD_STATE_VERSION {
@@ -104,12 +114,22 @@ impl<C: SendConfig> Codec<C> {
             }
             (later, term) = take(&mut bytes)?;
         }
-        let (cluster, promise_ms, contradicted_at, diverged_at) = later;
+        let (cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms) = later;
         let (voted_for, (commit, store)) = match take(&mut bytes)? {
             true => self.extract(bytes, |id| self.node_id.decode(id).map(Some))?,
             false => (None, decode(bytes)?),
         };
-        Ok(HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at })
+        Ok(HardState {
+            term,
+            voted_for,
+            commit,
+            store,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            forfeited_ms,
+        })
     }
 
     /// Appends a value in this codec, and then `tail`, which ends the record. Except in postcard, the value has a length prefix.
@@ -271,10 +291,11 @@ pub(crate) mod tests {
             promise_ms: 8,
             contradicted_at: Some(LogId::new(9, 10)),
             diverged_at: Some(11),
+            forfeited_ms: 12,
         };
         let mut bytes = Vec::new();
         postcard().encode_hard_state(&mut bytes, &state).unwrap();
-        assert_eq!(bytes, [&[0xff; 9][..], &[1, 2, 7, 8, 1, 9, 10, 1, 11, 3, 1, 4, 5, 6]].concat());
+        assert_eq!(bytes, [&[0xff; 9][..], &[1, 2, 7, 8, 1, 9, 10, 1, 11, 12, 3, 1, 4, 5, 6]].concat());
         assert_eq!(postcard().decode_hard_state(&bytes).unwrap(), state);
         bytes[10] = 3;
         assert_eq!(postcard().decode_hard_state(&bytes).unwrap_err().kind(), io::ErrorKind::Unsupported);

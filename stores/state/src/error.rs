@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use openconsensus::panic_message;
+use openconsensus::unstable::panic_message;
 pub(crate) use openconsensus_store_common::{About, OpenError, invalid_data};
 
 /// The error type of an application. Any thread-safe error converts to it with `?`.

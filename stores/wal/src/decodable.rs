@@ -16,9 +16,18 @@ pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(meta: GroupMeta) -> Res
     let voted_for = hard_state.vote.map(|vote| K::decode_node_id(vote.into())).transpose()?;
     let (commit, store) = (hard_state.commit.max(commit_hint), StoreId::new(hard_state.store));
     let (term, later) = (hard_state.term, hard_state.later.as_deref().copied().unwrap_or_default());
-    let LaterFields { cluster, promise_ms, contradicted_at, diverged_at } = later;
-    let hard_state =
-        HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at };
+    let LaterFields { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms } = later;
+    let hard_state = HardState {
+        term,
+        voted_for,
+        commit,
+        store,
+        cluster,
+        promise_ms,
+        contradicted_at,
+        diverged_at,
+        forfeited_ms,
+    };
     Ok(LogState { hard_state, purged, last })
 }
 

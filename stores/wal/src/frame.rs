@@ -167,6 +167,7 @@ pub(crate) struct LaterFields {
     pub(crate) promise_ms: u64,
     pub(crate) contradicted_at: Option<LogId>,
     pub(crate) diverged_at: Option<Index>,
+    pub(crate) forfeited_ms: u64,
 }
 
 /// The upper half of the word that says whether there is a vote. It is 0 in version 1.
@@ -202,13 +203,14 @@ impl RawHardState {
 
 impl LaterFields {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { cluster, promise_ms, contradicted_at, diverged_at } = *self;
+        let Self { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms } = *self;
         out.extend(cluster.bits().to_le_bytes());
         out.extend(promise_ms.to_le_bytes());
         out.extend(u32::from(contradicted_at.is_some()).to_le_bytes());
         out.extend(purge_body(contradicted_at.unwrap_or_default()));
         out.extend(u32::from(diverged_at.is_some()).to_le_bytes());
         out.extend(diverged_at.unwrap_or_default().to_le_bytes());
+        out.extend(forfeited_ms.to_le_bytes());
     }
 
     fn take(from: &mut Decoder<'_>) -> Option<Self> {
@@ -217,6 +219,7 @@ impl LaterFields {
             promise_ms: from.read_u64()?,
             contradicted_at: if_present(from.read_u32()?, from.log_id()?)?,
             diverged_at: if_present(from.read_u32()?, from.read_u64()?)?,
+            forfeited_ms: from.read_u64()?,
         })
     }
 }
@@ -417,11 +420,12 @@ mod tests {
             promise_ms: 8,
             contradicted_at: Some(LogId::new(9, 10)),
             diverged_at: Some(11),
+            forfeited_ms: 12,
         };
         let second = RawHardState { later: Some(Box::new(later)), ..hard_state(Some(vec![3])) };
         let mut second_body = hard_body(&[3], 1);
         second_body[18] = 2;
-        for (number, bytes) in [(7, 16), (8, 8), (1, 4), (9, 8), (10, 8), (1, 4), (11, 8)] {
+        for (number, bytes) in [(7, 16), (8, 8), (1, 4), (9, 8), (10, 8), (1, 4), (11, 8), (12, 8)] {
             second_body.extend(&u128::to_le_bytes(number)[..bytes]);
         }
         let cases = [

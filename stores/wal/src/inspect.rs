@@ -254,7 +254,7 @@ pub enum Content<'a> {
         is_moved: bool,
         /// The indexes of the membership entries.
         memberships: Vec<Index>,
-        /// The entries, in the form of [`EncodedEntries`](openconsensus::EncodedEntries).
+        /// The entries, in the form of [`EncodedEntries`](openconsensus::wire::EncodedEntries).
         records: &'a [u8],
     },
     /// A suffix of the log was removed.

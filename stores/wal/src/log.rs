@@ -153,15 +153,24 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
     }
 
     fn save_hard_state(&mut self, state: HardState<C>) -> impl Future<Output = io::Result<()>> + MaybeSend {
-        let HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } =
-            state;
+        let HardState {
+            term,
+            voted_for,
+            commit,
+            store,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            forfeited_ms,
+        } = state;
         let mut vote = None;
         if let Some(id) = &voted_for
             && let Err(error) = K::encode_node_id(id, vote.insert(Vec::new()))
         {
             return Either::Left(invalid_input(error));
         }
-        let later = LaterFields { cluster, promise_ms, contradicted_at, diverged_at };
+        let later = LaterFields { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms };
         let later = (1 < state.version()).then(|| Box::new(later));
         let hard_state = RawHardState { term, commit, vote, store: store.bits(), later };
         Either::Right(self.handle.call(Call::HardState(hard_state)))

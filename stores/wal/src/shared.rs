@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use openconsensus::{EncodedEntries, Index, LogId};
+use openconsensus::wire::EncodedEntries;
+use openconsensus::{Index, LogId};
 
 use crate::file_cache::FileCache;
 use crate::frame::RawHardState;

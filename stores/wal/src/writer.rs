@@ -8,7 +8,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openconsensus::{EncodedEntries, Index, LogId};
+use openconsensus::wire::EncodedEntries;
+use openconsensus::{Index, LogId};
 
 use crate::disk::DiskFile;
 use crate::format::SEGMENT_HEADER_BYTES;

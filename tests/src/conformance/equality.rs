@@ -6,6 +6,7 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::fmt;
 
+use openconsensus::unstable::sessions_eq_by;
 use openconsensus::{CodecError, Entries, Entry, EntryCodec, Payload, Sessions, TypeConfig};
 
 use crate::scoped::{during, during_polls};
@@ -82,7 +83,7 @@ pub(super) fn same_entries<C: TypeConfig>(one: &Entries<C>, other: &Entries<C>) 
 
 pub(super) fn same_sessions<C: TypeConfig>(one: Option<&Sessions<C>>, other: Option<&Sessions<C>>) -> bool {
     match one.zip(other) {
-        Some((one, other)) => one.eq_by(other, |one, other| Response(one) == Response(other)),
+        Some((one, other)) => sessions_eq_by(one, other, |one, other| Response(one) == Response(other)),
         None => one.is_none() && other.is_none(),
     }
 }

@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 
+use openconsensus::unstable::MembershipFields;
+use openconsensus::wire::{
+    AppendResult, Body, Compare, HealthReport, HostMessage, NodeIdentity, Quiesce, ReceivedSnapshot,
+    Recipient, Route, SessionCommand, SnapshotPart, Speed, TransferRejection, TransferStatus, VoterClock,
+    WriteRejection, WriteResult,
+};
 use openconsensus::{
-    AppendResult, AppliedState, Between, Body, ChangeMembershipError, ClusterId, Compare, Entries, Entry,
-    HardState, InstallSnapshot, InstallSnapshotResponse, Introduction, JoinError, LogId, LogState,
-    Membership, MembershipAt, MembershipChange, MembershipFields, Message, Payload, ReceivedSnapshot,
-    Recipient, Rest, SessionCommand, SessionId, SessionWrite, SnapshotMeta, SnapshotPart, StoreId,
-    TransferAnswer, TransferRefusal, TypeConfig, WriteAnswer,
+    AppliedState, ChangeMembershipError, ClusterId, Entries, Entry, HardState, InstallSnapshot,
+    InstallSnapshotResponse, JoinError, LogId, LogState, Membership, MembershipAt, MembershipChange, Message,
+    Payload, SessionId, SessionWrite, SnapshotMeta, StoreId, TypeConfig,
 };
 
 use super::equality::same_command;
@@ -146,6 +150,9 @@ const UNCOMMITTED: &str = "a follower applies uncommitted entries, or never appl
 const STALE_READ: &str = "reads return stale data, or time out";
 const TRANSFER: &str = "leadership transfers fail, or report the wrong outcome";
 const JOIN: &str = "nodes cannot join, or join under the wrong identity";
+const LEASES: &str = "log time jumps, and ends leases early";
+const HEALTH: &str = "a sick or slow node leads, or a healthy one gives way";
+const REMOVAL: &str = "a removed node keeps campaigning";
 const RESUME: &str = "an interrupted snapshot transfer restarts, or resumes at the wrong byte";
 
 structs! {
@@ -159,6 +166,7 @@ structs! {
         promise_ms: "a restarted node helps elect a leader while another holds a lease, and reads return stale data",
         contradicted_at: "a restarted node serves a history that its cluster has contradicted",
         diverged_at: "a restarted replica serves a state that is known to differ",
+        forfeited_ms: "log time jumps after a restart, and ends leases early",
     }
     LogState<C> where C: TypeConfig {
         hard_state,
@@ -195,15 +203,18 @@ structs! {
         body,
         term: STALE_LEADER,
         recipient,
-        between: "a host cannot route the message to its node",
+        route: "a host cannot route the message to its node",
     }
     Recipient {
         cluster: "a node rejects its own cluster, or obeys another",
         store: "a node rejects its messages, or a wiped node passes for the member that it was",
         group: "a host delivers the message to the wrong group",
     }
-    Between<C> where C: TypeConfig { from, to }
-    Introduction { store, cluster, is_founding }
+    Route<C> where C: TypeConfig { from, to }
+    NodeIdentity { store, cluster, is_bootstrapping, is_returning, wall: LEASES }
+    VoterClock { wall: LEASES, log_time: LEASES, forfeited_ms: LEASES }
+    HealthReport { health, purged, has_paused_elections }
+    Speed { fsync, call, entry, has_paused_elections }
     InstallSnapshot<C> where C: TypeConfig {
         recipient,
         term: STALE_LEADER,
@@ -211,7 +222,7 @@ structs! {
         meta,
         part: RESUME,
     }
-    SnapshotPart { transfer, start, is_question }
+    SnapshotPart { transfer, start, is_offset_probe }
     InstallSnapshotResponse {
         term: "a deposed leader keeps sending, or the current one steps down",
         installed: "the leader counts entries that the follower lacks, or sends the snapshot for ever",
@@ -229,37 +240,56 @@ enums! {
     };
     Body<C> where C: TypeConfig {
         VoteRequest { kind, campaign, last }: ELECTION,
-        VoteResponse { kind, campaign, granted }: ELECTION,
+        VoteResponse { kind, campaign, granted, clock }: ELECTION,
         Append { prev, entries, commit }: UNCOMMITTED,
         AppendResponse { result }: "replication stalls, or the leader commits entries that no quorum has",
-        Heartbeat { round, commit, matched }: "followers miss commits or their own data loss, and reads are not confirmed",
-        HeartbeatResponse { round, promise_ms, election_timeout_ms }: STALE_READ,
+        Heartbeat { round, commit, matched, forfeited_ms }: "followers miss commits or their own data loss, and reads are not confirmed",
+        HeartbeatResponse { round, promise_ms, election_timeout_ms, wall }: STALE_READ,
         Commit { commit }: UNCOMMITTED,
         ReadRequest { read, by_lease }: STALE_READ,
         ReadResponse { read, index }: STALE_READ,
         WriteRequest { process, number, condition, commands }: "a forwarded write is lost, applied twice, or applied despite its precondition",
         WriteResponse { number, answer }: "a forwarded write reports the wrong outcome",
+        WriteRejected { number, rejection }: "a forwarded write reports the wrong outcome",
         ChangeRequest { process, number, change, expected }: "the leader makes another membership change than the requested one, or none",
         ChangeResponse { number, answer }: "a forwarded membership change reports the wrong outcome",
         TimeoutNow {}: TRANSFER,
         TimeoutNowDeclined {}: TRANSFER,
         TransferRequest { transfer, target }: TRANSFER,
         TransferResponse { transfer, answer }: TRANSFER,
-        IdentityRequest { question }: JOIN,
-        IdentityResponse { question, who }: JOIN,
-        Removed { campaign, membership }: "a removed node keeps campaigning",
-        Rest { 0 }: "groups do not quiesce, or stay quiesced after their leader has failed",
+        TransferBegun { target }: TRANSFER,
+        TransferDrained {}: TRANSFER,
+        TransferAborted {}: TRANSFER,
+        TrialInvitation { is_to_lead }: HEALTH,
+        TrialRequest { trial }: HEALTH,
+        TrialResponse { trial }: HEALTH,
+        LeadershipClaim { is_by_priority }: HEALTH,
+        CommitQuery { request_id }: STALE_READ,
+        CommitQueryResponse { request_id, index }: STALE_READ,
+        Health { 0 }: HEALTH,
+        NeededEntries { after }: "a lagging member needs a snapshot after each change of leader",
+        SpeedRequest { needs_fixed_time }: HEALTH,
+        Speed { 0 }: HEALTH,
+        IdentityRequest { request_id, deployment, application_data }: JOIN,
+        IdentityResponse { request_id, who, deployment }: JOIN,
+        RemovalQuery {}: REMOVAL,
+        Removed { campaign, membership }: REMOVAL,
+        AdditionDiscarded { last }: REMOVAL,
+        Host { 0 }: "a host misses the failure of another, or suspects a healthy one",
+        Quiesce { 0 }: "groups do not quiesce, or stay quiesced after their leader has failed",
         Compare { 0 }: "a replica comparison fails, or reaches the wrong verdict",
     } else prints_alike;
     AppendResult { Matched { matched }, Conflict { rejected, hint }, StaleTerm {}, };
-    WriteAnswer { Appended { first }, Busy { bytes, limit }, Outdated { term, last }, NotLeader {}, };
-    TransferAnswer<C> where C: TypeConfig { Begun { target }, Leads { leader }, Refused { 0 }, };
-    TransferRefusal<C> where C: TypeConfig {
+    WriteResult { Appended { first }, Busy { bytes, limit }, Outdated { term, last }, NotLeader {}, };
+    TransferStatus<C> where C: TypeConfig { Begun { target }, Leads { leader }, Refused { 0 }, };
+    TransferRejection<C> where C: TypeConfig {
         InProgress { target }, NotAVoter { target }, NoTarget {}, NotActive { target }, TooFarBehind { target, behind, limit },
         TimedOut { target }, Declined { target },
     };
-    Rest { Offered { round, last }, Begun { round, last }, Over {}, Beat { process }, };
-    Compare { Request { number, index }, Status { number, schema, status }, Verdict { number, has_diverged }, NoMajority { number }, } else Self::eq;
+    Quiesce { Request { round, last }, Ack { round, last }, Wake {}, };
+    WriteRejection { SchemaUnsupported { reason }, ZonesUnavailable { reason }, };
+    HostMessage { Heartbeat { identity, digest, wants_response, fault }, Buckets { incarnation, first, digests }, };
+    Compare { Poll {}, Request { number, index }, Status { number, schema, status }, Verdict { number, has_diverged }, NoMajority { number }, } else Self::eq;
     MembershipChange<C> where C: TypeConfig { Set { voters, nodes }, } else Self::eq;
     Result<LogId, Box<ChangeMembershipError<C>>> where C: TypeConfig { Ok { 0 }, Err { 0 }, };
     ChangeMembershipError<C> where C: TypeConfig {

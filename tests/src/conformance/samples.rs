@@ -3,9 +3,9 @@
 mod messages;
 mod values;
 
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
-    Entries, Entry, Index, LogId, Membership, Payload, SessionCommand, SessionId, SessionWrite, Term,
-    TypeConfig,
+    Entries, Entry, Index, LogId, Membership, Payload, SessionId, SessionWrite, Term, TypeConfig,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 

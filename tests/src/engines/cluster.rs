@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
-use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::engine::{Input, Reply, RequestId, ValidConfig};
+use openconsensus::wire::{Body, NodeIdentity};
 use openconsensus::{
-    Body, Config, HardState, Index, Introduction, Membership, MembershipChange, Message, RaftMetrics,
-    RoleName, Term, ValidConfig,
+    Config, HardState, Index, Membership, MembershipChange, Message, RaftMetrics, RoleName, Term,
 };
 
 use super::network::Letter;
@@ -344,9 +344,13 @@ impl Cluster {
             envelope.from == id && matches!(envelope.body(), Some(Body::IdentityRequest { .. }))
         };
         for envelope in self.intercept(is_identity_request) {
-            let Some(Body::IdentityRequest { question }) = envelope.body() else { continue };
-            let (question, who) = (*question, Introduction::default());
-            self.receive(id, envelope.to, Message::new(0, Body::IdentityResponse { question, who }));
+            let Some(Body::IdentityRequest { request_id, .. }) = envelope.body() else { continue };
+            let (request_id, who) = (Some(*request_id), Box::<NodeIdentity>::default());
+            self.receive(
+                id,
+                envelope.to,
+                Message::new(0, Body::IdentityResponse { request_id, who, deployment: Default::default() }),
+            );
         }
     }
 

@@ -1,7 +1,10 @@
 //! A synchronous driver: executes effects immediately, or when the test completes them.
 
-use openconsensus::engine::{Apply, Effects, Input, Reply, RequestId, SnapshotEffect, SnapshotId};
-use openconsensus::{AnyError, Body, ValidConfig};
+use openconsensus::AnyError;
+use openconsensus::engine::{
+    Apply, Effects, Input, Reply, RequestId, SnapshotEffect, SnapshotId, ValidConfig,
+};
+use openconsensus::wire::Body;
 
 use super::network::{Letter, What};
 use super::node::{Installation, Work};

@@ -3,7 +3,8 @@
 //! The engine harness, the simulator and the model checker apply it to every message and reply.
 
 use openconsensus::engine::Reply;
-use openconsensus::{AppendResult, Body, Index, Message, Rest, Term, VoteKind};
+use openconsensus::wire::{AppendResult, Body, Quiesce, VoteKind};
+use openconsensus::{Index, Message, Term};
 
 use super::{Disk, Test};
 
@@ -30,38 +31,39 @@ impl Durable<'_> {
         let term = message.term;
         let has_term = term <= self.disk.hard_state.term;
         let (is_durable, dependency) = match &message.body {
-            // A health report promises nothing.
-            body if body.health_report().is_some() => return Ok(()),
             Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. }
             | Body::Append { .. }
             | Body::Heartbeat { .. }
             | Body::Commit { .. }
             | Body::TimeoutNow
             | Body::WriteResponse { .. }
+            | Body::WriteRejected { .. }
             | Body::ChangeResponse { answer: Ok(_), .. }
-            | Body::Rest(Rest::Offered { .. }) => (self.has_vote(term, self.id), "its vote for itself"),
+            | Body::Quiesce(Quiesce::Request { .. }) => (self.has_vote(term, self.id), "its vote for itself"),
             Body::VoteResponse { kind: VoteKind::Normal | VoteKind::Transfer, granted: true, .. } => {
                 (self.has_vote(term, to), "its vote")
             }
             Body::AppendResponse { result: AppendResult::Matched { matched } } => {
                 (has_term && self.has_entry(term, *matched), "the entry or its term")
             }
-            Body::HeartbeatResponse { promise_ms: promise_ms @ 1.., .. } => {
-                (has_term && *promise_ms <= self.disk.hard_state.promise_ms, "the term of the lease, or the length of its promise")
-            }
-            Body::Rest(Rest::Begun { last, .. }) => (self.has_entry(term, last.index), "the entry"),
-            // Question 0 reports a rejected message. Any other may put the store id into a membership.
-            Body::IdentityResponse { question: 1.., who } => {
+            Body::HeartbeatResponse { promise_ms: promise_ms @ 1.., .. } => (
+                has_term && *promise_ms <= self.disk.hard_state.promise_ms,
+                "the term of the lease, or the length of its promise",
+            ),
+            Body::Quiesce(Quiesce::Ack { last, .. }) => (self.has_entry(term, last.index), "the entry"),
+            // It may put the store id into a membership.
+            Body::IdentityResponse { request_id: Some(_), who, .. } => {
                 (who.store == self.disk.hard_state.store, "its store id")
             }
-            // Requests, rejections, pre-votes and facts about the past: a crash of the sender falsifies none.
+            // Requests, rejections, pre-votes, reports and facts about the past: a crash of the sender falsifies none.
             Body::VoteRequest { .. }
             | Body::VoteResponse { .. }
             | Body::AppendResponse { .. }
             | Body::HeartbeatResponse { .. }
             | Body::ReadRequest { .. }
-            // A former leader responds too, with what it has committed.
             | Body::ReadResponse { .. }
+            | Body::CommitQuery { .. }
+            | Body::CommitQueryResponse { .. }
             | Body::WriteRequest { .. }
             | Body::ChangeRequest { .. }
             | Body::ChangeResponse { .. }
@@ -71,7 +73,21 @@ impl Durable<'_> {
             | Body::IdentityRequest { .. }
             | Body::IdentityResponse { .. }
             | Body::Removed { .. }
-            | Body::Rest(Rest::Over | Rest::Beat { .. }) => return Ok(()),
+            | Body::RemovalQuery
+            | Body::AdditionDiscarded { .. }
+            | Body::TransferBegun { .. }
+            | Body::TransferDrained
+            | Body::TransferAborted
+            | Body::TrialInvitation { .. }
+            | Body::TrialRequest { .. }
+            | Body::TrialResponse { .. }
+            | Body::LeadershipClaim { .. }
+            | Body::Health(_)
+            | Body::NeededEntries { .. }
+            | Body::SpeedRequest { .. }
+            | Body::Speed(_)
+            | Body::Host(_)
+            | Body::Quiesce(Quiesce::Wake) => return Ok(()),
             other => return Err(format!("the durability oracle has no rule for {other:?}")),
         };
         self.verdict(is_durable, dependency, message)

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use openconsensus::engine::{Beats, Engine, Input, Silent, Tick};
-use openconsensus::{Body, Message, Rest, ValidConfig};
+use openconsensus::Message;
+use openconsensus::engine::{Engine, HostHeartbeats, Input, Silent, Tick, ValidConfig};
+use openconsensus::wire::{Body, HostIdentity, HostMessage};
 
 use super::Test;
 
@@ -13,7 +14,7 @@ const GROUP: u64 = 0;
 /// A host with one node, which may quiesce.
 #[derive(Clone, Debug)]
 pub struct Host {
-    beats: Beats<Test>,
+    beats: HostHeartbeats<Test>,
     process: u64,
     interval: Duration,
     /// When the next host heartbeats are due.
@@ -26,7 +27,7 @@ impl Host {
     /// A host that has just started.
     pub fn new(config: &ValidConfig, process: u64, now: Instant) -> Self {
         Self {
-            beats: Beats::new(Duration::from_millis(config.election_timeout_ms), now),
+            beats: HostHeartbeats::new(Duration::from_millis(config.election_timeout_ms), now),
             process,
             interval: Duration::from_millis(config.heartbeat_interval_ms()),
             ticks_at: now,
@@ -37,7 +38,7 @@ impl Host {
     /// For a quiesced node, the input that says when its leader's host was last heard. Step it before any other input.
     pub fn news(&self, engine: &Engine<Test>) -> Option<Input<Test>> {
         let leader = engine.leader().filter(|_| engine.is_resting())?;
-        Some(Input::LeaderLives { at: self.beats.heard(leader)? })
+        Some(Input::LeaderHostHeartbeat { at: self.beats.heard(leader)? })
     }
 
     /// Call after taking effects, to track whether the node is quiesced. Returns whether it has just quiesced.
@@ -64,12 +65,16 @@ impl Host {
 
     /// This host's heartbeat.
     pub fn beat(&self) -> Message<Test> {
-        Message::new(0, Body::Rest(Rest::Beat { process: self.process }))
+        let mut identity = HostIdentity::default();
+        identity.incarnation = self.process;
+        let heartbeat = HostMessage::Heartbeat { identity, digest: 0, wants_response: false, fault: None };
+        Message::new(0, Body::Host(Box::new(heartbeat)))
     }
 
     /// Receives another host's heartbeat. Returns the inputs for the node.
-    pub fn hear(&mut self, now: Instant, host: u64, process: u64) -> Vec<Input<Test>> {
-        silence_inputs(self.beats.receive(now, host, process))
+    pub fn hear(&mut self, now: Instant, host: u64, message: &HostMessage) -> Vec<Input<Test>> {
+        let HostMessage::Heartbeat { identity, .. } = message else { return Vec::new() };
+        silence_inputs(self.beats.receive(now, host, identity.incarnation))
     }
 }
 

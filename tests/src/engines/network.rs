@@ -1,11 +1,11 @@
 //! Messages in flight, and their delivery or loss.
 
 use openconsensus::engine::{Input, SnapshotId};
-use openconsensus::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Rest, Term};
+use openconsensus::wire::Body;
+use openconsensus::{InstallSnapshot, InstallSnapshotResponse, Message, Term};
 
 use super::node::{Arrival, Image};
 use super::{Cluster, Test};
-use crate::signal;
 
 /// A message or snapshot in flight.
 #[doc(alias = "Envelope")]
@@ -97,9 +97,12 @@ impl Letter {
 }
 
 /// Whether `body` is a health report, or a notice of a leadership transfer or its acknowledgement. These are never needed for safety or
-/// for an election, and release 0.1.2 ignores them.
+/// for an election.
 pub fn is_advisory(body: &Body<Test>) -> bool {
-    body.health_report().is_some() || signal::is_transfer_notice(body)
+    matches!(
+        body,
+        Body::Health(_) | Body::TransferBegun { .. } | Body::TransferDrained | Body::TransferAborted
+    )
 }
 
 impl Cluster {
@@ -160,10 +163,10 @@ impl Cluster {
     fn arrive(&mut self, envelope: Letter, is_lost: bool) {
         let Letter { from, to, what } = envelope;
         match what {
-            What::Message(Message { body: Body::Rest(Rest::Beat { process }), .. }) if !is_lost => {
+            What::Message(Message { body: Body::Host(message), .. }) if !is_lost => {
                 let now = self.now;
                 let host = self.node_mut(to).host.as_mut();
-                let inputs = host.map_or_else(Vec::new, |host| host.hear(now, from, process));
+                let inputs = host.map_or_else(Vec::new, |host| host.hear(now, from, &message));
                 self.step_all(to, inputs);
             }
             What::Message(message) if !is_lost => self.receive(to, from, message),

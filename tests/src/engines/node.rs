@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use openconsensus::engine::{Apply, Engine, Input, LogWrite, Recovered, Reply, RequestId, SnapshotId};
+use openconsensus::engine::{
+    Apply, Engine, Input, LogWrite, Recovered, Reply, RequestId, SnapshotId, ValidConfig,
+};
+use openconsensus::wire::Recipient;
 use openconsensus::{
     AppliedState, ApplyBatch, Entries, Index, InstallSnapshot, LogId, MembershipChange, RaftMetrics,
-    Recipient, RoleName, SnapshotMeta, Term, ValidConfig,
+    RoleName, SnapshotMeta, Term,
 };
 
 use super::{Disk, Durable, Host, Test};
@@ -164,7 +167,7 @@ impl Node {
         let intact = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged);
         let snapshot = intact.map_or(LogId::ZERO, |image| image.applied.last_applied);
         let recovered = self.disk.recover(self.id, seed, applied, snapshot);
-        let recovered = Recovered { is_watched: self.host.is_some() || self.is_monitored, ..recovered };
+        let recovered = Recovered { is_on_host: self.host.is_some() || self.is_monitored, ..recovered };
         let engine = self.engine.insert(Engine::new(config.clone(), recovered, now)?);
         if !self.has_start_wait {
             engine.set_start_wait(now, Duration::ZERO);

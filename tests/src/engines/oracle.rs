@@ -21,9 +21,9 @@ mod quorums;
 use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::engine::{Engine, LogWrite};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{
-    AppendResult, AppliedState, Body, Index, LeadershipEvent, LogId, Membership, MembershipAt, Message,
-    Payload, RoleName, Term, VoteKind,
+    AppliedState, Index, LeadershipEvent, LogId, Membership, MembershipAt, Message, Payload, RoleName, Term,
 };
 
 use quorums::check_intersection;

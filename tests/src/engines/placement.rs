@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use openconsensus::{ClusterId, Entry, HardState, LogId, Membership, MembershipFields, Payload, StoreId};
+use openconsensus::unstable::MembershipFields;
+use openconsensus::{ClusterId, Entry, HardState, LogId, Membership, Payload, StoreId};
 
 use super::{Disk, Test};
 

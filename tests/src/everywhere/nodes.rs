@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, Config, Membership, Raft, RaftMetrics, RoleName, Standing, Term, Tuning};
+use openconsensus::{
+    AsyncRuntime, Config, Membership, Raft, RaftMetrics, RoleName, SnapshotPolicy, Standing, Term, Tuning,
+};
 use openconsensus_memstore::kv::Kv;
 
 use super::outcomes::Outcomes;
@@ -83,6 +85,7 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
     fn config() -> Config {
         Config {
             election_timeout_ms: 200,
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_entries: Some(100),
             log_keep_entries: 0,
             tuning: Tuning { metrics_interval_ms: 1, log_hold_entries_max: 100, ..Tuning::default() },

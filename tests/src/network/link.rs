@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use openconsensus::{AsyncRuntime, Body, Message, TypeConfig};
+use openconsensus::wire::Body;
+use openconsensus::{AsyncRuntime, Message, TypeConfig};
 use tokio::sync::mpsc;
 
 use super::summary::Summaries;
@@ -198,7 +199,10 @@ mod tests {
     fn messages(rounds: std::ops::Range<u64>) -> Vec<Message<Kv>> {
         rounds
             .map(|round| {
-                Message::new(1, Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 })
+                Message::new(
+                    1,
+                    Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                )
             })
             .collect()
     }

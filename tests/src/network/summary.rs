@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use openconsensus::{AppendResult, Body, Message, TypeConfig};
+use openconsensus::wire::{AppendResult, Body};
+use openconsensus::{Message, TypeConfig};
 
 /// Formats a batch of messages on one line.
 pub(super) struct Summaries<'a, C: TypeConfig>(pub(super) &'a [Message<C>]);
@@ -25,7 +26,7 @@ fn write_body<C: TypeConfig>(f: &mut fmt::Formatter<'_>, body: &Body<C>) -> fmt:
         Body::VoteRequest { kind, campaign, last } => {
             write!(f, "vote request {kind:?} #{campaign} last {last}")
         }
-        Body::VoteResponse { kind, campaign, granted } => {
+        Body::VoteResponse { kind, campaign, granted, .. } => {
             write!(f, "vote response {kind:?} #{campaign} {}", if *granted { "granted" } else { "refused" })
         }
         Body::Append { prev, entries, commit } => {
@@ -44,10 +45,7 @@ fn write_body<C: TypeConfig>(f: &mut fmt::Formatter<'_>, body: &Body<C>) -> fmt:
         Body::Commit { commit } => write!(f, "commit {commit}"),
         Body::ReadRequest { read, by_lease: false } => write!(f, "read request #{read}"),
         Body::ReadRequest { read, by_lease: true } => write!(f, "read request #{read} by lease"),
-        Body::ReadResponse { read, index } => match body.health_report() {
-            Some(health) => write!(f, "health report: applied {index}, fault {:?}", health.fault),
-            None => write!(f, "read response #{read} index {index}"),
-        },
+        Body::ReadResponse { read, index } => write!(f, "read response #{read} index {index}"),
         Body::WriteRequest { number, commands, .. } => {
             write!(f, "write request #{number}, {} commands", commands.len())
         }
@@ -61,7 +59,7 @@ fn write_body<C: TypeConfig>(f: &mut fmt::Formatter<'_>, body: &Body<C>) -> fmt:
         }
         Body::TransferRequest { transfer, target: None } => write!(f, "transfer request #{transfer}"),
         Body::TransferResponse { transfer, answer } => write!(f, "transfer response #{transfer} {answer:?}"),
-        Body::Removed { campaign, membership } => write!(f, "removed by {membership} (#{campaign})"),
+        Body::Removed { campaign, membership } => write!(f, "removed by {membership} ({campaign:?})"),
         // `Body` is non-exhaustive; fall back to `Debug`.
         other => write!(f, "{other:?}"),
     }

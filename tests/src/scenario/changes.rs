@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use openconsensus::engine::WriteId;
-use openconsensus::{Index, LogId, MembershipAt, ProgressName, RaftMetrics, RoleName};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::{Index, LogId, MembershipAt, RaftMetrics, RoleName};
 
 use crate::engines::{Cluster, Test};
 

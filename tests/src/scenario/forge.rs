@@ -1,6 +1,7 @@
 //! The `forge` command, which injects a message such as an outdated or foreign peer might send.
 
-use openconsensus::{AppendResult, Body, Entries, Entry, LogId, Message, Payload, VoteKind};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
+use openconsensus::{Entries, Entry, LogId, Message, Payload};
 
 use crate::engines::{Letter, Test, What, command_at};
 
@@ -43,18 +44,18 @@ fn body(kind: &str, words: &mut Words<'_>) -> Result<Body<Test>> {
         "Heartbeat" => {
             words.expect("round")?;
             let round = words.number("a round")?;
-            Body::Heartbeat { round, commit: named(words, "commit")?, matched: LogId::ZERO }
+            Body::Heartbeat { round, commit: named(words, "commit")?, matched: LogId::ZERO, forfeited_ms: 0 }
         }
         "HeartbeatResponse" => {
             words.expect("round")?;
             let round = words.number("a round")?;
             let promise_ms = if words.take("promises") { words.number("milliseconds")? } else { 0 };
-            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0 }
+            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0, wall: None }
         }
         "Commit" => Body::Commit { commit: named(words, "commit")? },
         "TimeoutNow" => Body::TimeoutNow,
         "TimeoutNowDeclined" => Body::TimeoutNowDeclined,
-        "Removed" => Body::Removed { campaign: 0, membership: named(words, "by")? },
+        "Removed" => Body::Removed { campaign: Some(0), membership: named(words, "by")? },
         other => {
             return invalid(
                 format!("`{other}` cannot be forged"),

@@ -1,7 +1,9 @@
 //! Commands that set up a cluster, and commands that inspect it.
 
 use openconsensus::engine::Input;
-use openconsensus::{ClusterId, Config, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term};
+use openconsensus::{
+    ClusterId, Config, Entry, HardState, Index, LogId, Membership, Payload, SnapshotPolicy, StoreId, Term,
+};
 
 use crate::engines::{Cluster, Disk, Test, command_at};
 
@@ -300,8 +302,14 @@ fn set(config: &mut Config, key: &str, value: &str) -> Result<()> {
     match key {
         "pre_vote" => config.tuning.pre_vote = switch(key, value)?,
         "check_quorum" => config.tuning.check_quorum = switch(key, value)?,
-        "snapshot_after_entries" => config.snapshot_after_entries = number_or_none(value)?,
-        "snapshot_after_bytes" => config.snapshot_after_bytes = number_or_none(value)?,
+        "snapshot_after_entries" => {
+            (config.snapshot_after_entries, config.snapshot_policy) =
+                (number_or_none(value)?, SnapshotPolicy::Fixed)
+        }
+        "snapshot_after_bytes" => {
+            (config.snapshot_after_bytes, config.snapshot_policy) =
+                (number_or_none(value)?, SnapshotPolicy::Fixed)
+        }
         "snapshot_after_ms" => config.tuning.snapshot_after_ms = number_or_none(value)?,
         "lease_clock_drift_ppm_max" => config.lease_clock_drift_ppm_max = number_or_none(value)?,
         "election_timeout_ms" => {

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{LogWrite, Reply};
-use openconsensus::{
-    AppendResult, Body, Entry, LogId, Membership, Message, Payload, Rest, TransferAnswer, VoteKind,
-    WriteAnswer,
-};
+use openconsensus::wire::{AppendResult, Body, Quiesce, TransferStatus, VoteKind, WriteResult};
+use openconsensus::{Entry, LogId, Membership, Message, Payload};
 
 use crate::engines::{Disk, Letter, Test, What, command_at};
 
@@ -144,7 +142,7 @@ fn message(message: &Message<Test>) -> String {
         Body::ReadRequest { by_lease: true, .. } => " by lease".into(),
         Body::WriteRequest { commands, .. } => format!(" commands {}", commands.len()),
         Body::WriteResponse { answer, .. } => match answer {
-            WriteAnswer::Appended { first } => format!(" appended {}", id(*first)),
+            WriteResult::Appended { first } => format!(" appended {}", id(*first)),
             refused => format!(" {refused:?}"),
         },
         Body::ChangeRequest { change, .. } => format!(" {change:?}"),
@@ -162,13 +160,13 @@ fn message(message: &Message<Test>) -> String {
             target.map_or(String::new(), |target| format!(" to {target}"))
         }
         Body::TransferResponse { answer, .. } => match answer {
-            TransferAnswer::Begun { target } => format!(" begun to {target}"),
-            TransferAnswer::Leads { leader } => format!(" node {leader} leads"),
-            TransferAnswer::Refused(refusal) => format!(" refused {refusal:?}"),
+            TransferStatus::Begun { target } => format!(" begun to {target}"),
+            TransferStatus::Leads { leader } => format!(" node {leader} leads"),
+            TransferStatus::Refused(refusal) => format!(" refused {refusal:?}"),
         },
         Body::Removed { membership, .. } => format!(" by {}", id(*membership)),
         Body::ReadResponse { index, .. } => format!(" index {index}"),
-        Body::Rest(Rest::Over) => String::new(),
+        Body::Quiesce(Quiesce::Wake) => String::new(),
         other => format!(" {other:?}"),
     };
     format!("{name} term {term}{rest}")
@@ -242,7 +240,7 @@ fn body_name(body: &Body<Test>) -> &'static str {
         Body::TransferRequest { .. } => "TransferRequest",
         Body::TransferResponse { .. } => "TransferResponse",
         Body::Removed { .. } => "Removed",
-        Body::Rest(Rest::Over) => "Wake",
+        Body::Quiesce(Quiesce::Wake) => "Wake",
         Body::IdentityRequest { .. } => "IdentityRequest",
         Body::IdentityResponse { .. } => "IdentityResponse",
         // A kind that the language does not support yet.

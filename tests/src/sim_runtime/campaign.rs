@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{Config, Tuning};
+use openconsensus::{Config, SnapshotPolicy, Tuning};
 
 use super::coverage::Coverage;
 use super::disturb::Disturbances;
@@ -78,7 +78,7 @@ pub struct CampaignReport {
 }
 
 /// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full
-/// disks, old nodes, a `RequestNetwork` or `ByteNetwork`, and lasting faults, each independently of the others.
+/// disks, a `RequestNetwork` or `ByteNetwork`, and lasting faults, each independently of the others.
 ///
 /// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the cluster must keep its
 /// [promise](openconsensus::guide::health#the-promise).
@@ -145,8 +145,9 @@ impl FeatureCampaign {
             base.options.config = lasting::limit(base.options.config, &mut random);
             // With these limits, slower disks would not be healthy.
             base.options.log_latency.end = base.options.log_latency.end.min(Duration::from_millis(5));
-            features.node_options = features.node_options.log_hold_bytes_max(lasting::HOLD_BYTES);
+            base.options.config.tuning.log_hold_bytes_max = Some(lasting::HOLD_BYTES);
         }
+        base.options.config.tuning.follower_batching_ms = Some(features.batching_ms);
         if features.is_hosted && random.bool() {
             base.workload.pause_max = Duration::from_millis(random.u64(300..3000));
         }
@@ -168,7 +169,6 @@ impl FeatureCampaign {
             ("learners", 0 < features.learners),
             ("batching", features.has_batching),
             ("full disks", features.has_full_disks),
-            ("old nodes", !features.old_nodes.is_empty()),
             // A `ByteNetwork` makes requests too.
             ("requests", features.transport.is_some()),
             ("bytes", features.transport.is_some_and(|it| it.api == Api::Bytes)),
@@ -215,11 +215,7 @@ impl FeatureCampaign {
             assign_zones(&group, &site).await;
             (events, delays[1]) = lasting::run(&group, &site).await;
             join_all(hosts.groups().iter().map(SimGroup::converge)).await;
-            // Old nodes do not report whether they could lead.
-            if features.is_stored_once
-                && features.old_nodes.is_empty()
-                && lasting::builds::run(&group, &site).await
-            {
+            if features.is_stored_once && lasting::builds::run(&group, &site).await {
                 events.insert(lasting::EVENTS[6]);
                 group.converge().await;
             }
@@ -277,7 +273,7 @@ impl FeatureCampaign {
         let end = world.elapsed() + self.base.duration;
         while self.features.has_full_disks && world.elapsed() < end {
             let node = if random.bool() { group.some_leader() } else { group.some_node() };
-            if let Some(id) = node.filter(|id| !self.features.old_nodes.contains(id)) {
+            if let Some(id) = node {
                 // This fails on a stopped node.
                 drop(group.raft(id).set_disk_full(random.bool()));
             }
@@ -345,6 +341,7 @@ fn random_options(random: &mut fastrand::Rng) -> SimOptions {
     let config = Config {
         // Skewed clocks drift by up to 5% either way, and 1.05 / 0.95 is just below 1.106.
         lease_clock_drift_ppm_max: leases.then_some(106_000),
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: [Some(10), Some(60), Some(300), None][random.usize(..4)],
         log_keep_entries: random.u64(0..30),
         tuning: Tuning {

@@ -55,12 +55,6 @@ impl<A: SimApplication> Program<A::Types, A::Reader> for SingleNode<A> {
 }
 
 impl<A: SimApplication> SimCluster<A> {
-    /// All nodes, running or not, in order.
-    #[deprecated(note = "use `hosts`")]
-    pub fn nodes_known(&self) -> Vec<u64> {
-        self.hosts()
-    }
-
     /// A cluster without nodes.
     pub fn new(sim: &Sim, options: SimOptions, app: A) -> Self {
         let app = Arc::new(app);

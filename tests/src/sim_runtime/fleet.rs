@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use openconsensus::{
-    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, NodeOptions, Raft, RaftMetrics,
-    RoleName, Term, TypeConfig,
+    AsyncRuntime, Config, GroupId, Groups, Host, HostOptions, Message, Raft, RaftMetrics, RoleName, Term,
+    Tuning, TypeConfig,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -87,7 +87,6 @@ pub struct Fleet<W: App> {
     pub disks: BTreeMap<u64, Disk<W>>,
     /// A machine whose address has changed. Peers reach it only over routes learned from its own messages.
     pub moved: Arc<Mutex<Option<u64>>>,
-    options: NodeOptions,
     links: Arc<Mutex<Box<dyn Links<W>>>>,
     oracles: Oracles<W>,
     running: RefCell<BTreeMap<u64, Process>>,
@@ -101,20 +100,20 @@ impl<W: App> Fleet<W> {
         network.set_faults(delay(1));
         let disks = machines.map(|machine| (machine, Disk::new(machine, &world, oracles.clone()))).collect();
         let links: Box<dyn Links<W>> = Box::new(|_, _, _: &mut Message<W>| true);
-        let (bulk, moved, options, running) = Default::default();
+        let (bulk, moved, running) = Default::default();
         let links = Arc::new(links.into());
-        Self { mode, config, world, network, bulk, disks, moved, options, links, oracles, running }
+        Self { mode, config, world, network, bulk, disks, moved, links, oracles, running }
     }
 
     pub async fn with_config(sim: &Sim, mode: Mode, config: Config) -> Self {
         Self::stopped(sim, mode, config, MACHINES).started().await
     }
 
-    /// The default configuration, and a [lane for entries](Self::bulk).
-    pub async fn with_two_lanes(sim: &Sim, mode: Mode, options: NodeOptions) -> Self {
+    /// The default configuration with `tuning`, and a [lane for entries](Self::bulk).
+    pub async fn with_two_lanes(sim: &Sim, mode: Mode, tuning: Tuning) -> Self {
         let bulk = MemNetwork::on(sim.world().any(), sim.world().random());
-        let mut fleet = Self::stopped(sim, mode, Config::default(), MACHINES);
-        (fleet.bulk, fleet.options) = (Some(bulk), options);
+        let mut fleet = Self::stopped(sim, mode, Config { tuning, ..Config::default() }, MACHINES);
+        fleet.bulk = Some(bulk);
         fleet.started().await
     }
 
@@ -126,7 +125,7 @@ impl<W: App> Fleet<W> {
     }
 
     pub async fn restart(&self, machine: u64) {
-        self.restart_with(machine, HostOptions::default().nodes(self.options.clone())).await;
+        self.restart_with(machine, HostOptions::default()).await;
     }
 
     pub async fn restart_with(&self, machine: u64, options: HostOptions) {
@@ -224,8 +223,8 @@ impl<W: App> Fleet<W> {
         }
         let (log, count) = Groups::<C>::open(&self.disks[&machine], group, id).await.unwrap();
         let (runtime, port) = (self.runtime(machine).unwrap(), self.port(machine, Some((group, id))));
-        let (config, options) = (self.config.clone(), self.options.clone());
-        let raft = Raft::start_with(id, config, runtime.clone(), port, log, count, options).await;
+        let config = self.config.clone();
+        let raft = Raft::start(id, config, runtime.clone(), port, log, count).await;
         let raft = raft.map_err(|error| error.to_string())?;
         self.oracles.watch(&runtime, group, &raft);
         lock(&nodes).insert(group, raft.clone());

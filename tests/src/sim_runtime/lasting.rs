@@ -13,7 +13,7 @@ mod promise;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openconsensus::{Config, GroupId, HealthFault, RoleName, Tuning};
+use openconsensus::{Config, GroupId, HealthFault, RoleName, SnapshotPolicy, Tuning};
 
 use super::campaign::{Group, LARGE_BYTES, Site, form};
 use super::program::ONLY_GROUP;
@@ -73,6 +73,7 @@ pub(super) fn limit(config: Config, random: &mut fastrand::Rng) -> Config {
     Config {
         command_bytes_max: LARGE_BYTES,
         uncommitted_bytes_max: 10 * LARGE_BYTES,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(10),
         log_keep_entries: 3,
         tuning,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use openconsensus::{Config, Tuning};
+use openconsensus::{Config, SnapshotPolicy, Tuning};
 
 use crate::network::LinkFaults;
 
@@ -27,6 +27,7 @@ impl Default for SimOptions {
     /// snapshots, purges and catch-up are frequent.
     fn default() -> Self {
         let config = Config {
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_entries: Some(60),
             log_keep_entries: 10,
             tuning: Tuning {

@@ -11,9 +11,10 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use openconsensus::monitoring::Counters;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, Counters, Fatal, Index, LeadershipEvent, LeadershipWatch,
-    LogId, MaybeSync, Membership, MetricsWatch, Owner, Payload, RaftMetrics, RaftStateMachine, RoleName,
+    AppliedState, ApplyBatch, BoxFuture, Config, Fatal, Index, LeadershipEvent, LeadershipWatch, LogId,
+    MaybeSync, Membership, MetricsWatch, Owner, Payload, RaftMetrics, RaftStateMachine, RoleName,
     SessionWrite, Sessions, Snapshot, SnapshotMeta, Stamp, StateDigest, Term, TypeConfig, WriteError,
 };
 

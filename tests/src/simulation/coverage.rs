@@ -139,7 +139,7 @@ counts! {
     IdentityRequests "identity requests delivered",
     IdentityAnswers "identity responses delivered",
     Rests "quiescence messages delivered",
-    Beats "host heartbeats delivered",
+    HostHeartbeats "host heartbeats delivered",
     NodesAtRest "nodes quiesced",
     SnapshotStreams "snapshots delivered",
     SnapshotAnswers "snapshot responses delivered",

@@ -29,10 +29,8 @@ pub(super) enum Feature {
     WallClocks,
     /// A node restarts with an empty store, or with another node's.
     LostStores,
-    /// A message is lost because a node of release 0.1.2 lacks it.
-    Release012,
-    /// A node of release 0.1.3 is a member when a command commits.
-    Release013,
+    /// The links of a node lose all health reports.
+    LostReports,
     /// Faults that never heal begin.
     LastingFaults,
     /// The group starts as a split from another one.
@@ -40,7 +38,7 @@ pub(super) enum Feature {
 }
 
 /// Each feature with its name, and the percentage of seeds that draw it.
-const FEATURES: [(Feature, &str, u64); 14] = [
+const FEATURES: [(Feature, &str, u64); 13] = [
     (Feature::Witnesses, "witnesses", 45),
     (Feature::Zones, "zones", 45),
     (Feature::Priorities, "priorities", 25),
@@ -51,21 +49,18 @@ const FEATURES: [(Feature, &str, u64); 14] = [
     (Feature::FullDisk, "a full disk", 35),
     (Feature::WallClocks, "wall clocks", 25),
     (Feature::LostStores, "lost stores", 30),
-    (Feature::Release012, "nodes of 0.1.2", 15),
-    (Feature::Release013, "nodes of 0.1.3", 15),
+    (Feature::LostReports, "lost reports", 15),
     (Feature::LastingFaults, "lasting faults", 50),
     (Feature::SplitOff, "a split", 20),
 ];
 
 /// The pairs that cannot meet, and why. A seed that draws both drops one of them.
-const EXCLUSIONS: [(Feature, Feature); 4] = [
+const EXCLUSIONS: [(Feature, Feature); 3] = [
     // A witness applies no command, so a group with one cannot split.
     (Feature::SplitOff, Feature::Witnesses),
-    // A leader rejects the first witness or zone while a member runs 0.1.2, and such members afterwards.
-    (Feature::Release012, Feature::Witnesses),
-    (Feature::Release012, Feature::Zones),
-    // Such nodes send no reports, so they cannot confirm that log time lags.
-    (Feature::Release012, Feature::WallClocks),
+    // A leader needs reports to serve a witness, and to find a successor that has enough zones.
+    (Feature::LostReports, Feature::Witnesses),
+    (Feature::LostReports, Feature::Zones),
 ];
 
 /// A set of features.

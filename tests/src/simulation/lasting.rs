@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use fastrand::Rng;
-use openconsensus::{Config, Membership, Tuning};
+use openconsensus::{Config, Membership, SnapshotPolicy, Tuning};
 
 use super::agenda::Due;
 use super::event::Ids;
@@ -237,6 +237,7 @@ fn scaled_config(rng: &mut Rng, config: Config) -> Config {
     Config {
         uncommitted_bytes_max: 8 << 10,
         command_bytes_max: 1 << 10,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(30),
         forward_writes: rng.bool(),
         tuning: Tuning {

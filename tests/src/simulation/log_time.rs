@@ -30,8 +30,14 @@ const CUT_MAX_MS: i64 = 500 + ROUNDING_MS;
 pub(super) struct WallClocks {
     /// By how much each node's clock is set, by node id minus one.
     offsets_ms: Vec<i64>,
+    /// The most by which each has ever been ahead.
+    highest_ms: Vec<i64>,
+    /// The highest offset that the clocks of a leader's quorum have all reached.
+    reached_ms: i64,
     /// How often a clock has been set.
     steps: u64,
+    /// The node whose clock was set last, and when.
+    latest_step: (u64, i64),
     appends: BTreeMap<LogId, Append>,
     /// The latest committed entry, its timestamp and its offset.
     committed: Option<(LogId, LogTime, i64)>,
@@ -59,7 +65,16 @@ struct Grant {
 impl WallClocks {
     pub(super) fn new(nodes: u64) -> Self {
         let offsets_ms = vec![0; nodes as usize];
-        Self { offsets_ms, steps: 0, appends: BTreeMap::new(), committed: None, grant: None }
+        Self {
+            highest_ms: offsets_ms.clone(),
+            reached_ms: 0,
+            offsets_ms,
+            steps: 0,
+            latest_step: (0, 0),
+            appends: BTreeMap::new(),
+            committed: None,
+            grant: None,
+        }
     }
 
     fn offset_ms(&self, id: u64) -> i64 {
@@ -73,8 +88,11 @@ impl WallClocks {
 
 impl World {
     pub(super) fn set_wall_clock(&mut self, id: u64, offset_ms: i64) {
+        let at_ms = self.true_ms();
         let Some(clocks) = &mut self.wall_clocks else { return };
         clocks.offsets_ms[id as usize - 1] = offset_ms;
+        clocks.highest_ms[id as usize - 1] = offset_ms.max(clocks.highest_ms[id as usize - 1]);
+        clocks.latest_step = (id, at_ms);
         clocks.steps += 1;
         self.used.add_if(Feature::WallClocks, offset_ms != 0);
     }
@@ -98,7 +116,19 @@ impl World {
             return;
         }
         let has_other_voter = needs_other_full_voter(engine.membership(), id);
-        let append = Append { at_ms, period: clocks.are_right().then_some(clocks.steps), has_other_voter };
+        let is_reached =
+            |ms: &i64| engine.membership().is_quorum(|id| *ms <= clocks.highest_ms[id as usize - 1]);
+        clocks.reached_ms =
+            clocks.highest_ms.iter().copied().filter(is_reached).fold(clocks.reached_ms, i64::max);
+        // The leader learns of another node's step from heartbeats.
+        let (stepped, stepped_at_ms) = clocks.latest_step;
+        let is_known =
+            stepped == id || stepped_at_ms + engine.config().election_timeout_ms.cast_signed() <= at_ms;
+        let append = Append {
+            at_ms,
+            period: (clocks.are_right() && is_known).then_some(clocks.steps),
+            has_other_voter,
+        };
         let known = clocks.appends.range(..=last).next_back().filter(|(known, _)| known.term == last.term);
         for index in known.map_or(last.index, |(known, _)| known.index + 1)..=last.index {
             clocks.appends.insert(LogId::new(last.term, index), append);
@@ -114,13 +144,14 @@ impl World {
             return;
         };
         let offset_ms = entry.time.as_millis().cast_signed() - append.at_ms;
-        if let Some((before, time, offset_before_ms)) = clocks.committed.replace((id, entry.time, offset_ms))
-        {
+        if let Some((before, time, _)) = clocks.committed.replace((id, entry.time, offset_ms)) {
             assert!(time <= entry.time, "log time decreases from {before} to {id}");
-            let jump_ms = offset_ms - offset_before_ms;
-            let is_steady = before.term != id.term || jump_ms <= ROUNDING_MS;
-            assert!(is_steady, "log time jumps by {jump_ms} ms under one leader, from {before} to {id}");
         }
+        let ahead_ms = offset_ms - clocks.reached_ms;
+        assert!(
+            ahead_ms <= CUT_MAX_MS,
+            "{id} is {ahead_ms} ms ahead of what the clocks of a quorum have ever shown"
+        );
         let Some(period) = append.period else { return };
         let grant = clocks.grant.filter(|grant| grant.period == period);
         if let Some(Grant { entry: granted, offset_ms: granted_offset_ms, .. }) = grant {

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use openconsensus::{AppendResult, Body, Message, Rest, VoteKind};
+use openconsensus::Message;
+use openconsensus::wire::{AppendResult, Body, VoteKind};
 
 use super::coverage::Count;
 use crate::engines::{Test, What};
@@ -42,7 +43,11 @@ pub(super) enum MessageKind {
     Declined,
     TransferRequest,
     TransferResponse,
-    /// Tells the receiver that it is no longer a member.
+    /// A message of a trial election, or a claim after it.
+    Trial,
+    /// A report of health, speed or needed entries, or a request for one.
+    Report,
+    /// Tells the receiver that it is no longer a member, or asks about that.
     Removed,
     IdentityRequest,
     IdentityResponse,
@@ -80,21 +85,31 @@ impl MessageKind {
             Body::Heartbeat { .. } => Self::Heartbeat,
             Body::HeartbeatResponse { .. } => Self::HeartbeatResponse,
             Body::Commit { .. } => Self::Commit,
-            Body::ReadRequest { .. } => Self::ReadRequest,
-            Body::ReadResponse { .. } => Self::ReadResponse,
+            Body::ReadRequest { .. } | Body::CommitQuery { .. } => Self::ReadRequest,
+            Body::ReadResponse { .. } | Body::CommitQueryResponse { .. } => Self::ReadResponse,
             Body::WriteRequest { .. } => Self::WriteRequest,
-            Body::WriteResponse { .. } => Self::WriteResponse,
+            Body::WriteResponse { .. } | Body::WriteRejected { .. } => Self::WriteResponse,
             Body::ChangeRequest { .. } => Self::ChangeRequest,
             Body::ChangeResponse { .. } => Self::ChangeResponse,
             Body::TimeoutNow => Self::TimeoutNow,
             Body::TimeoutNowDeclined => Self::Declined,
             Body::TransferRequest { .. } => Self::TransferRequest,
-            Body::TransferResponse { .. } => Self::TransferResponse,
-            Body::Removed { .. } => Self::Removed,
+            Body::TransferResponse { .. }
+            | Body::TransferBegun { .. }
+            | Body::TransferDrained
+            | Body::TransferAborted => Self::TransferResponse,
+            Body::TrialInvitation { .. }
+            | Body::TrialRequest { .. }
+            | Body::TrialResponse { .. }
+            | Body::LeadershipClaim { .. } => Self::Trial,
+            Body::Health(_) | Body::NeededEntries { .. } | Body::SpeedRequest { .. } | Body::Speed(_) => {
+                Self::Report
+            }
+            Body::Removed { .. } | Body::RemovalQuery | Body::AdditionDiscarded { .. } => Self::Removed,
             Body::IdentityRequest { .. } => Self::IdentityRequest,
             Body::IdentityResponse { .. } => Self::IdentityResponse,
-            Body::Rest(Rest::Beat { .. }) => Self::HostHeartbeat,
-            Body::Rest(_) => Self::Quiesce,
+            Body::Host(_) => Self::HostHeartbeat,
+            Body::Quiesce(_) => Self::Quiesce,
             body => panic!("the simulator does not support {body:?}"),
         }
     }
@@ -115,7 +130,7 @@ impl MessageKind {
             Self::HeartbeatResponse => Count::HeartbeatAnswers,
             Self::Commit => Count::CommitMessages,
             Self::ReadRequest => Count::ReadRequests,
-            Self::ReadResponse => Count::ReadAnswers,
+            Self::ReadResponse | Self::Report => Count::ReadAnswers,
             Self::WriteRequest => Count::WriteRequests,
             Self::WriteResponse => Count::WriteAnswers,
             Self::ChangeRequest => Count::ChangeRequests,
@@ -123,13 +138,13 @@ impl MessageKind {
             Self::TimeoutNow => Count::TimeoutNows,
             // An up-to-date target declines too rarely to have a count of its own.
             Self::Declined => Count::TimeoutNows,
-            Self::TransferRequest => Count::TransferRequests,
+            Self::TransferRequest | Self::Trial => Count::TransferRequests,
             Self::TransferResponse => Count::TransferAnswers,
             Self::Removed => Count::RemovedTold,
             Self::IdentityRequest => Count::IdentityRequests,
             Self::IdentityResponse => Count::IdentityAnswers,
             Self::Quiesce => Count::Rests,
-            Self::HostHeartbeat => Count::Beats,
+            Self::HostHeartbeat => Count::HostHeartbeats,
             Self::Snapshot => Count::SnapshotStreams,
             Self::SnapshotResponse => Count::SnapshotAnswers,
         }

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use openconsensus::driver::Detector;
-use openconsensus::engine::{Engine, Input};
-use openconsensus::{Message, ValidConfig};
+use openconsensus::Message;
+use openconsensus::engine::{Engine, Input, ValidConfig};
+use openconsensus::unstable::Detector;
 
 use crate::engines::Test;
 

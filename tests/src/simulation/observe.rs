@@ -1,10 +1,10 @@
 //! Observes the world after each step, to check newly committed entries and to count coverage.
 
-use openconsensus::{Counters, Index, LogId, Membership, Payload, RoleName, Term};
+use openconsensus::monitoring::Counters;
+use openconsensus::{Index, LogId, Membership, Payload, RoleName, Term};
 
 use super::coverage::{Count, Coverage};
 use super::features::Feature;
-use super::releases::OldNodes;
 use super::world::World;
 use crate::engines::Test;
 
@@ -45,17 +45,12 @@ impl World {
             Payload::Command(_) | Payload::InSession(_) => {
                 self.coverage.add(Count::CommandsCommitted);
                 let (membership, used) = (&self.seen_membership, &mut self.used);
-                let OldNodes { silent, all } = self.old_nodes;
                 used.add_if(
                     Feature::Witnesses,
                     membership.voters().iter().any(|id| membership.is_witness(*id)),
                 );
                 used.add_if(Feature::Zones, 1 < membership.commit_zones());
                 used.add_if(Feature::Learners, membership.learners().next().is_some());
-                used.add_if(
-                    Feature::Release013,
-                    all.iter().any(|id| !silent.contains(id) && membership.is_member(id)),
-                );
             }
             Payload::Membership(membership) => {
                 self.coverage.count_change(&self.seen_membership, membership);

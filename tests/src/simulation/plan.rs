@@ -1,12 +1,13 @@
 //! The parameters that a seed fixes before a run starts: cluster size, configuration and fault rates.
 
 use fastrand::Rng;
-use openconsensus::{Config, Tuning};
+use openconsensus::{Config, SnapshotPolicy, Tuning};
 
+use super::event::Ids;
 use super::features::{Feature, Features};
 use super::layout::Layout;
+use super::lost_reports;
 use super::priority::{self, Defect};
-use super::releases::OldNodes;
 
 /// How the cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,8 @@ pub(super) struct Plan {
     pub(super) log_hold_bytes_max: Option<u64>,
     /// How many former members a membership records, if that is not the default, which no run reaches.
     pub(super) former_members_max: Option<usize>,
-    pub(super) old_nodes: OldNodes,
+    /// The nodes whose links lose all health reports.
+    pub(super) unreported: Ids,
 }
 
 /// The delays and fault rates of the network.
@@ -168,7 +170,7 @@ impl Plan {
             defect,
             log_hold_bytes_max: None,
             former_members_max: one_of(&mut Rng::with_seed(!seed), &[None, None, Some(0), Some(1)]),
-            old_nodes: OldNodes::draw(rng, features, layout.nodes),
+            unreported: lost_reports::draw(rng, features, layout.nodes),
             layout,
             config,
         };
@@ -265,9 +267,11 @@ fn config(rng: &mut Rng, features: Features) -> Config {
         lease_clock_drift_ppm_max: features
             .has(Feature::Leases)
             .then(|| one_of(rng, &[1_000, 50_000, 500_000])),
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_bytes: one_of(rng, &[None, None, Some(1_000), Some(6_000)]),
         snapshot_after_entries: one_of(rng, &[None, Some(5), Some(30)]),
         log_keep_entries: rng.u64(0..8),
+        unstable: defaults.unstable.clone(),
         tuning: Tuning {
             heartbeat_interval_ms: Some(election_timeout_ms / rng.u64(3..7)),
             pre_vote,

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use openconsensus::engine::Input;
+use openconsensus::wire::Body;
 use openconsensus::{Membership, Message};
 
 use super::agenda::Due;
@@ -19,7 +20,6 @@ use super::run::{advance, converge, expect_by_now, restart_all};
 use super::world::World;
 use crate::engines::placement::has_enough_zones;
 use crate::engines::{Priorities, Test};
-use crate::signal;
 
 const PRIORITY_MAX: u32 = 3;
 /// The first backoff, and how long a leader keeps a leadership that was transferred to it.
@@ -76,7 +76,7 @@ pub(super) fn priority_in(membership: &Membership<Test>, id: u64) -> u32 {
 /// Whether `input` is a voter's request for leadership by priority.
 pub(super) fn is_priority_request(input: &Input<Test>) -> bool {
     let Input::Receive { message: Message { body, .. }, .. } = input else { return false };
-    signal::is_priority_claim(body)
+    matches!(body, Body::LeadershipClaim { is_by_priority: true })
 }
 
 impl World {

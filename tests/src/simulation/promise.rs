@@ -14,9 +14,8 @@
 //! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off from its successor. With
 //! or without a quorum, [every call gets a response](super::calls).
 //!
-//! [Earlier releases](super::releases) promise less. Only safety and responses are checked once a node of 0.1.2 is sick, leads when the
-//! faults begin, chooses a successor or follows a sick leader, or once a node of 0.1.3 would have to invite a successor or report its
-//! full disk. Where witnesses or zones need invitations, a quorum must not depend on either release.
+//! [Lost reports](super::lost_reports) weaken the promise. Only safety and responses are checked once a node without reports is sick, has
+//! a full disk, leads when the faults begin, chooses a successor or follows a sick leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -179,7 +178,7 @@ struct Promise<'a> {
     membership: Membership<Test>,
     /// The quorums to which the promise applies.
     quorums: Vec<Quorum>,
-    /// Cleared once an earlier release voids the promise.
+    /// Cleared once lost reports void the promise.
     is_owed: bool,
     onset_us: u64,
     bound_us: u64,
@@ -196,8 +195,8 @@ struct Promise<'a> {
     /// A leader outside the healthy quorums may serve until its backlog has grown, and then hand over. That may happen once.
     has_late_handover: bool,
     first_term: Term,
-    /// The number of transfers that each node of 0.1.2 had begun at the onset.
-    old_transfers: BTreeMap<u64, u64>,
+    /// The number of transfers that each node without reports had begun at the onset.
+    unreported_transfers: BTreeMap<u64, u64>,
 }
 
 impl<'a> Promise<'a> {
@@ -209,17 +208,14 @@ impl<'a> Promise<'a> {
         calls: Calls,
         (leader, first_term): (u64, Term),
     ) -> Self {
-        let (onset_us, old) = (world.now_us, plan.old_nodes);
+        let (onset_us, unreported) = (world.now_us, plan.unreported);
         let transfers = |id: u64| Some((id, world.nodes[&id].engine.as_ref()?.counters().transfers_begun));
-        let has_placement =
-            1 < membership.commit_zones() || membership.voters().iter().any(|id| membership.is_witness(*id));
-        let mut quorums = faults.healthy_quorums(&membership);
-        quorums.retain(|quorum| !has_placement || !old.all.iter().any(|id| quorum.voters.contains(id)));
+        let quorums = faults.healthy_quorums(&membership);
         let bound_us = plan.stall_us() + RESUME * plan.election_us;
         let mut promise = Self {
-            is_owed: !old.silent.iter().any(|id| id == leader || faults.is_sick(id))
-                && !old.all.iter().any(|node| faults.all.contains(&Fault::FullDisk { node })),
-            old_transfers: old.silent.iter().filter_map(transfers).collect(),
+            is_owed: !unreported.iter().any(|id| id == leader || faults.is_sick(id))
+                && !unreported.iter().any(|node| faults.all.contains(&Fault::FullDisk { node })),
+            unreported_transfers: unreported.iter().filter_map(transfers).collect(),
             plan,
             faults,
             membership,
@@ -268,15 +264,11 @@ impl<'a> Promise<'a> {
         if let Some(call) = self.calls.poll(self.plan, &self.faults, self.bound_us, world) {
             self.miss(world, &format!("a call gets no response: {call}"));
         }
-        let old = self.plan.old_nodes;
         let has_chosen =
             |(id, before): (&u64, &u64)| *before < world.nodes[id].engine().counters().transfers_begun;
         let may_lack_successor =
-            !old.silent.is_empty() && world.leader().is_some_and(|id| self.faults.is_sick(id));
-        let has_invited = |id| world.invitations.get(&id).is_some_and(|term| self.first_term <= *term);
-        self.is_owed &= !may_lack_successor
-            && !self.old_transfers.iter().any(has_chosen)
-            && !old.all.iter().any(has_invited);
+            !self.plan.unreported.is_empty() && world.leader().is_some_and(|id| self.faults.is_sick(id));
+        self.is_owed &= !may_lack_successor && !self.unreported_transfers.iter().any(has_chosen);
         self.quorums.retain(|quorum| has_current_full_voter(world, quorum.voters));
         if !self.owes_writes() && self.has_lost_read_index(world) {
             self.quorums.clear();
@@ -297,7 +289,7 @@ impl<'a> Promise<'a> {
     /// Whether the leader has inherited uncommitted entries from a predecessor that cannot tell it how many of them are committed.
     fn has_lost_read_index(&self, world: &World) -> bool {
         let Some(leader) = world.leader() else { return false };
-        let (node, old) = (&world.nodes[&leader], self.plan.old_nodes.all);
+        let node = &world.nodes[&leader];
         let inherited = node.view.entries().iter().map(|entry| entry.log_id);
         let mut inherited =
             inherited.filter(|id| node.engine().committed() < id.index && id.term < node.engine().term());
@@ -306,8 +298,6 @@ impl<'a> Promise<'a> {
                 return false;
             };
             !self.faults.can_respond(author, Ids::from_iter([leader]))
-                || old.contains(author)
-                || old.contains(leader)
         })
     }
 
@@ -446,16 +436,15 @@ impl<'a> Promise<'a> {
     }
 
     fn context(&self, world: &World) -> String {
-        let Plan { election_us, features, priorities, old_nodes, config, .. } = self.plan;
+        let Plan { election_us, features, priorities, unreported, config, .. } = self.plan;
         format!(
             ", {} timeouts after the onset at {} us\nfaults {}\ntimeout {election_us} us, stall timeout {} timeouts, \
-             features {features:?}, forwarding {}, priorities by id {priorities:?}, old nodes {}\n{}",
+             features {features:?}, forwarding {}, priorities by id {priorities:?}, lost reports of {unreported}\n{}",
             (world.now_us - self.onset_us) / election_us,
             self.onset_us,
             self.faults,
             self.plan.stall_us() / election_us,
             config.forward_writes,
-            old_nodes.all,
             world.describe()
         )
     }

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use openconsensus::{AppendResult, Body, Message};
+use openconsensus::Message;
+use openconsensus::wire::{AppendResult, Body};
 
 use crate::engines::{Test, What};
 
@@ -82,9 +83,6 @@ pub(super) fn describe(what: &What) -> String {
 
 fn describe_message(message: &Message<Test>) -> String {
     let term = message.term;
-    if let Some(health) = message.body.health_report() {
-        return format!("t{term} {health:?}");
-    }
     match &message.body {
         Body::VoteRequest { kind, last, .. } => format!("t{term} vote? {kind:?}, last {last}"),
         Body::VoteResponse { kind, granted, .. } => {

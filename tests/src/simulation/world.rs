@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use openconsensus::engine::{
-    Apply, Effects, Input, LogRead, LogWrite, Reply, RequestId, SnapshotEffect, SnapshotId,
+    Apply, Effects, Input, LogRead, LogWrite, Reply, RequestId, SnapshotEffect, SnapshotId, ValidConfig,
 };
+use openconsensus::wire::{Body, Recipient, VoteKind};
 use openconsensus::{
-    AnyError, Body, ClusterId, Index, InstallSnapshot, LogId, Membership, Message, NodeOptions, Recipient,
-    Rest, RoleName, Term, ValidConfig, VoteKind,
+    AnyError, ClusterId, Index, InstallSnapshot, LogId, Membership, Message, RoleName, Term,
 };
 
 use super::clients::Clients;
@@ -21,7 +21,6 @@ use super::messages::{Envelope, Links, MessageKind, MessageRef, Messages};
 use super::monitor::MonitoredHost;
 use super::plan::Plan;
 use super::priority::{PriorityTransfer, is_priority_request};
-use super::releases::OldNodes;
 use super::sabotage::Sabotage;
 use super::suspend::Suspended;
 use super::trace::{Sight, Trace, describe};
@@ -70,9 +69,7 @@ pub(super) struct World {
     /// The features that the run has exercised.
     pub(super) used: Features,
     pub(super) priority_transfers: Vec<PriorityTransfer>,
-    /// For each leader that has invited a voter to claim leadership, the latest such term.
-    pub(super) invitations: BTreeMap<u64, Term>,
-    pub(super) old_nodes: OldNodes,
+    pub(super) unreported: Ids,
     pub(super) wall_clocks: Option<WallClocks>,
 }
 
@@ -117,15 +114,11 @@ pub(super) struct Transfer {
 
 impl World {
     pub(super) fn new(plan: &Plan, sabotage: Option<Sabotage>) -> Self {
-        let options =
-            plan.log_hold_bytes_max.into_iter().fold(NodeOptions::default(), NodeOptions::log_hold_bytes_max);
-        let options = plan.former_members_max.into_iter().fold(options, NodeOptions::former_members_max);
-        let config = plan
-            .config
-            .clone()
-            .validate()
-            .expect("the configuration of a plan is valid")
-            .with_options(options);
+        let mut config = plan.config.clone();
+        config.tuning.log_hold_bytes_max = plan.log_hold_bytes_max;
+        config.unstable.former_members_max =
+            plan.former_members_max.unwrap_or(config.unstable.former_members_max);
+        let config = config.validate().expect("the configuration of a plan is valid");
         let count = plan.layout.nodes as usize;
         let timeout_us = |ms: u64| 1000 * ms;
         let (outcome, read) = (config.tuning.write_outcome_timeout_ms, config.tuning.read_timeout_ms);
@@ -175,9 +168,8 @@ impl World {
             delays_commits: plan.delays_commits,
             witnesses: plan.layout.witnesses,
             used: Features::default(),
-            invitations: BTreeMap::new(),
             priority_transfers: Vec::new(),
-            old_nodes: plan.old_nodes,
+            unreported: plan.unreported,
             wall_clocks: plan.has(Feature::WallClocks).then(|| WallClocks::new(plan.layout.nodes)),
         };
         world.create_nodes(plan);
@@ -381,10 +373,7 @@ impl World {
         if let Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } = message.body {
             self.saw_candidate(message.term, id);
         }
-        if matches!(message.body, Body::TransferRequest { .. }) && self.is_from_leader(id, &message) {
-            self.invitations.insert(id, message.term);
-        }
-        if !self.nodes.contains_key(&to) || self.is_lost_on_old_node(id, to, &message) {
+        if !self.nodes.contains_key(&to) || self.is_lost_report(id, to, &message) {
             return;
         }
         if self.sabotage == Some(Sabotage::StealVotes)
@@ -554,7 +543,7 @@ impl World {
     }
 
     fn report_disk_space(&mut self, id: u64) {
-        if self.is_alive(id) && !self.old_nodes.all.contains(id) {
+        if self.is_alive(id) {
             let is_full = self.envs[id as usize].is_disk_full;
             self.used.add_if(Feature::FullDisk, is_full);
             self.step(id, Input::DiskFull { is_full }, false);
@@ -775,7 +764,7 @@ impl World {
         self.coverage.add_many(Count::LettersReordered, u64::from(0 < position));
         self.coverage.add_many(Count::LettersRepeated, u64::from(keep));
         match envelope.what {
-            What::Message(ref message @ Message { body: Body::Rest(Rest::Beat { .. }), .. }) => {
+            What::Message(ref message @ Message { body: Body::Host(_), .. }) => {
                 let now = self.clock_of(to);
                 let Some(host) = &mut self.envs[to as usize].monitor else { return };
                 let inputs = host.detector.receive(now, from, message);

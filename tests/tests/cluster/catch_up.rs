@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openconsensus::{ChangeMembershipError, MembershipChange, MetricsWatch};
+use openconsensus::{ChangeMembershipError, MembershipChange, MetricsWatch, SnapshotPolicy};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually_within};
 
@@ -91,6 +91,7 @@ async fn follower_catches_up_from_snapshot_under_load() {
         options(|config| {
             config.tuning.tail_bytes_max = TAIL_BYTES;
             config.snapshot_after_entries = Some(20_000);
+            config.snapshot_policy = SnapshotPolicy::Fixed;
             config.log_keep_entries = 1000;
             config.tuning.log_hold_entries_max = 10_000;
         }),

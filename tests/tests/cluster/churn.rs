@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openconsensus::{Config, MembershipChange, Tuning};
+use openconsensus::{Config, MembershipChange, SnapshotPolicy, Tuning};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, StateKind};
 use tokio::task::JoinSet;
@@ -88,6 +88,7 @@ async fn churn_with(state: StateKind, report: Report) {
     let config = Config {
         forward_writes: true,
         election_timeout_ms: 200,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(200),
         log_keep_entries: 20,
         tuning: Tuning {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use openconsensus::{
     ApplyBatch, Config, Index, MessagePackCodec, Raft, RaftLogStorage, RaftStateMachine, RoleName,
-    SessionWrite, Stamp, TokioRuntime, Tuning, recover_cluster, restore_cluster,
+    SessionWrite, SnapshotPolicy, Stamp, TokioRuntime, Tuning, recover_cluster, restore_cluster,
 };
 use openconsensus_fjall::{self as fjall, FjallStateMachine};
 use openconsensus_memstore::kv::{Command, Kv, Response};
@@ -181,6 +181,7 @@ impl DurableCluster {
             election_timeout_ms: 500,
             // Sessions then follow a leader change.
             forward_writes: true,
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_entries: Some(30),
             log_keep_entries: 5,
             tuning: Tuning { log_hold_entries_max: 5, ..ClusterOptions::config().tuning },

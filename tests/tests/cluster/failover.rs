@@ -1,7 +1,7 @@
 //! Leader failures, and the outcomes of the writes in flight.
 
 use futures::future::join_all;
-use openconsensus::{RoleName, WriteError};
+use openconsensus::{RoleName, SnapshotPolicy, WriteError};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, Load, Outcome, StateKind, Writes, eventually, put};
 use tokio::task::JoinHandle;
@@ -132,6 +132,7 @@ async fn write_committed_by_next_leader_is_acknowledged() {
 async fn check_restart_of_all(state: StateKind, is_crash: bool) {
     let options = options(|config| {
         config.snapshot_after_entries = Some(100);
+        config.snapshot_policy = SnapshotPolicy::Fixed;
         config.log_keep_entries = 20;
     });
     let cluster = Cluster::of_voters(3, ClusterOptions { state, ..options }).await;

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use openconsensus::wire::{Body, Recipient};
 use openconsensus::{
-    AnyError, Body, ChangeMembershipError, ClusterId, CommandGuard, InstallSnapshot, InstallSnapshotResponse,
-    JoinError, LogId, Message, NetworkError, Raft, RaftMetrics, RaftNetwork, Recipient, RequestNetwork,
+    AnyError, ChangeMembershipError, ClusterId, CommandGuard, InstallSnapshot, InstallSnapshotResponse,
+    JoinError, LogId, Message, NetworkError, Raft, RaftMetrics, RaftNetwork, RequestNetwork,
     RequestNetworkLimits, RequestTransport, SnapshotStream, StoreId, TokioRuntime,
 };
 use openconsensus_memstore::kv::Kv;
@@ -133,7 +134,7 @@ async fn foreign_sender_gets_only_identity_responses() {
     let recipient = Recipient { cluster: ClusterId::new(7), store: StoreId::new(8), group: 0 };
     let heartbeat = Message::new(
         before.term + 5,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO },
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
     );
     let mut responses = Vec::new();
     while responses.len() < 20 {

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openconsensus::{
-    ChangeMembershipError, Config, InitializeError, JoinError, PostcardCodec, Raft, WriteError,
+    ChangeMembershipError, Config, InitializeError, JoinError, PostcardCodec, Raft, SnapshotPolicy,
+    WriteError,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Serving};
@@ -69,6 +70,7 @@ impl Nodes {
         let runtime = CrashRuntime::new(id);
         let config = Config {
             election_timeout_ms: 1000,
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_entries: Some(100),
             log_keep_entries: 10,
             tuning: openconsensus::Tuning { log_hold_entries_max: 100, ..ClusterOptions::config().tuning },

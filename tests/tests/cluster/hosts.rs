@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use openconsensus::wire::{Body, Route};
 use openconsensus::{
-    AppliedState, ApplyBatch, Between, Body, BoxFuture, Config, Fatal, GroupId, Groups, Host,
-    MembershipChange, Message, OpenError, Raft, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
-    TokioRuntime, Tuning, WriteError,
+    AppliedState, ApplyBatch, BoxFuture, Config, Fatal, GroupId, Groups, Host, MembershipChange, Message,
+    OpenError, Raft, RaftStateMachine, Sessions, Snapshot, SnapshotMeta, TokioRuntime, Tuning, WriteError,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{MemGroups, MemLog, MemStateMachine};
@@ -429,9 +429,16 @@ async fn invitation_does_not_reopen_node_during_removal() {
     let invite = async {
         eventually("the node to stop", || if host.get(7).is_none() { Ok(()) } else { Err("still running") })
             .await;
-        let mut invitation = Message::new(1, Body::IdentityRequest { question: 1 });
+        let mut invitation = Message::new(
+            1,
+            Body::IdentityRequest {
+                request_id: 1,
+                application_data: Vec::new(),
+                deployment: Default::default(),
+            },
+        );
         invitation.recipient.group = 7;
-        invitation.between = Some(Between { from: 2, to: 1 });
+        invitation.route = Some(Route { from: 2, to: 1 });
         host.receive(2, vec![invitation]).await;
         removals.add_permits(1);
     };

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{Config, Fatal, ReadError, RoleName, TransferError, WaitError, WriteError};
+use openconsensus::{
+    Config, Fatal, ReadError, RoleName, SnapshotPolicy, TransferError, WaitError, WriteError,
+};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::{Cluster, ClusterOptions, eventually, put};
 use tokio::task::JoinHandle;
@@ -92,6 +94,7 @@ async fn raising_limits_admits_queued_writes() {
     let wide = Config {
         uncommitted_bytes_max: 64 << 20,
         command_bytes_max: 10_000,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(50),
         ..raft.config()
     };

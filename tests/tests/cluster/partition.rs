@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openconsensus::{Config, RoleName, Tuning, WriteError};
+use openconsensus::{Config, RoleName, SnapshotPolicy, Tuning, WriteError};
 use openconsensus_tests::{Cluster, ClusterOptions, LinkFaults, Load, eventually, put};
 
 use crate::{options, run_clock};
@@ -123,6 +123,7 @@ async fn tolerates_dropped_messages() {
 #[tokio::test(start_paused = true)]
 async fn tolerates_all_link_faults_with_small_limits() {
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(60),
         log_keep_entries: 10,
         tuning: Tuning {

@@ -6,7 +6,8 @@ mod triggers;
 
 use std::time::Duration;
 
-use openconsensus::{Config, LogId, ProgressName, PurgeError, SnapshotError, Tuning};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::{Config, LogId, PurgeError, SnapshotError, SnapshotPolicy, Tuning};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, SnapshotFaults, StateKind, eventually, put};
 
 use crate::{options, other_than, run_clock, run_for_ms, shorten_leader_timeout, write_bulk};
@@ -82,6 +83,7 @@ async fn log_is_compacted_automatically() {
         3,
         options(|config| {
             config.snapshot_after_entries = Some(200);
+            config.snapshot_policy = SnapshotPolicy::Fixed;
             config.log_keep_entries = 50;
         }),
     )

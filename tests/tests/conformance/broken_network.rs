@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use openconsensus::wire::Body;
 use openconsensus::{
-    AnyError, Body, BoxFuture, CommandGuard, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, Message,
+    AnyError, BoxFuture, CommandGuard, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId, Message,
     NetworkError, RaftNetwork, Receiver, SnapshotStream, TokioRuntime, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};

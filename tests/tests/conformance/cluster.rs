@@ -4,7 +4,8 @@ mod parts;
 
 use std::time::Duration;
 
-use openconsensus::{ClusterId, Membership, MembershipFields, Payload, PostcardCodec};
+use openconsensus::unstable::MembershipFields;
+use openconsensus::{ClusterId, Membership, Payload, PostcardCodec};
 use openconsensus_memstore::MemStateMachine;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::conformance::{Report, Verdict, by_codec, check_cluster, excluding};

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::panic::resume_unwind;
 
 use futures::executor::block_on;
-use openconsensus::Body;
+use openconsensus::wire::Body;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::conformance::{Report, Verdict};
 use openconsensus_tests::panics::catch;

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use futures::future::{Either, LocalBoxFuture, join_all, select};
 use futures::{FutureExt, join};
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, ClusterId, Config, Entries, LogId, MembershipChange, Message, Raft, RaftNetwork, RoleName,
+    ClusterId, Config, Entries, LogId, MembershipChange, Message, Raft, RaftNetwork, RoleName,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_memstore::{MemLog, MemStateMachine};
@@ -76,7 +77,8 @@ fn attach_shortens_the_timeout_of_earlier_calls() {
         Box::pin(async move {
             let (cluster, network) = (Cluster::of(&wire, 1).await, wire.network(2, "2"));
             wire.set(|link| link.is_down = true);
-            let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+            let heartbeat =
+                Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
             network.send(3, Some(&"3".to_owned()), vec![Message::new(1, heartbeat)]);
             wire.world.let_pass(ms(1)).await;
             let _endpoint =

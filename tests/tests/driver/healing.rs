@@ -9,9 +9,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
+use openconsensus::wire::{Body, Recipient};
 use openconsensus::{
-    Body, HealthFault, LogId, MembershipAt, MembershipChange, Message, Raft, RaftLogStorage, Recipient,
-    Standing, StartError,
+    HealthFault, LogId, MembershipAt, MembershipChange, Message, Raft, RaftLogStorage, Standing, StartError,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::sim_runtime::{
@@ -216,7 +216,8 @@ fn delayed_messages_for_the_former_store_raise_no_alarm() {
         sim.run(async {
             let cluster = cluster(&sim, 3).await;
             let before = cluster.metrics(3);
-            let body = Body::Heartbeat { round: 1, commit: before.last, matched: before.last };
+            let body =
+                Body::Heartbeat { round: 1, commit: before.last, matched: before.last, forfeited_ms: 0 };
             let mut delayed = Message::new(before.term, body);
             delayed.recipient =
                 Recipient { cluster: before.membership.membership.cluster(), store: before.store, group: 0 };

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{Config, Histograms};
+use openconsensus::Config;
+use openconsensus::monitoring::Histograms;
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimCluster, SimOptions};
 use openconsensus_tests::{LinkFaults, StateKind, put};
 

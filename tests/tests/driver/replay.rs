@@ -67,7 +67,11 @@ impl RaftStateMachine<Kv> for Machine {
     /// The even nodes stand for a wrapper that omits `avoids_replay`.
     async fn sessions(&mut self) -> io::Result<Option<Sessions<Kv>>> {
         let sessions = self.inner.sessions().await?;
-        Ok(if self.avoids_replay() { sessions } else { sessions.map(Sessions::avoiding_replay) })
+        Ok(if self.avoids_replay() {
+            sessions
+        } else {
+            sessions.map(openconsensus::unstable::avoiding_replay)
+        })
     }
 
     fn avoids_replay(&self) -> bool {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
-    AppliedState, ApplyBatch, Config, Entry, LogId, Payload, PostcardCodec, SessionCommand, SessionId,
-    SessionNumbers, SessionWrite, Sessions, Tuning,
+    AppliedState, ApplyBatch, Config, Entry, LogId, Payload, PostcardCodec, SessionId, SessionNumbers,
+    SessionWrite, Sessions, Tuning,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimCluster, SimOptions};

@@ -143,7 +143,9 @@ async fn call(name: &str, raft: &Raft<Kv>) -> (String, String) {
         "catch_up" => describe(raft.catch_up().await),
         "initialize" => describe(raft.initialize([1, 2, 3].map(|id| (id, address(id))).into()).await),
         "change_membership" => describe(raft.change_membership(demotion, None).await),
-        "change_membership_once" => describe(raft.change_membership_once(demotion, None).await),
+        "change_membership_once" => {
+            describe(openconsensus::unstable::change_membership_once(raft, demotion, None).await)
+        }
         "add_learner" => describe(raft.add_learner(4, address(4), None).await),
         "wait_for_learner" => describe(raft.wait_for_learner(3, TIMEOUT).await),
         "watch_learner" => describe(raft.watch_learner(3, TIMEOUT, |_| {}).await),

@@ -4,7 +4,8 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use openconsensus::{Config, HealthFault, MembershipChange, ProgressName, Tuning};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::{Config, HealthFault, MembershipChange, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 /// Shorter than the default, to keep the tests fast.
@@ -48,7 +49,7 @@ fn leader_steps_down_if_appends_are_lost() {
 fn undeliverable_entry_blocks_writes_only_temporarily() {
     let mut cluster = led_by_node_1(3);
     let is_lost = |msg: &Letter| match msg.body() {
-        Some(openconsensus::Body::Append { entries, .. }) => {
+        Some(openconsensus::wire::Body::Append { entries, .. }) => {
             entries.iter().any(|entry| entry.payload == openconsensus::Payload::Command(666))
         }
         _ => false,

@@ -3,7 +3,8 @@
 use std::cell::RefCell;
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, Config, Tuning};
+use openconsensus::wire::Body;
+use openconsensus::{Config, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Priorities};
 
 const STALL: u64 = 1500;
@@ -77,8 +78,7 @@ fn new_leader_in_a_zone_outage_learns_the_commit_index_before_it_transfers() {
     cluster.write(1, 7);
     cluster.step(2, Input::DiskFull { is_full: true });
     cluster.transfer(1, Some(2));
-    let is_commit_index =
-        |body: &Body<_>| matches!(body, Body::ReadResponse { .. }) && body.health_report().is_none();
+    let is_commit_index = |body: &Body<_>| matches!(body, Body::ReadResponse { .. });
     cluster.run_but(TIMEOUT / 4, |letter| letter.body().is_some_and(is_commit_index));
     cluster.run(2 * TIMEOUT);
     let read = cluster.read(1);

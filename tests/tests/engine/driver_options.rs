@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openconsensus::engine::{Effects, Engine, Input};
-use openconsensus::{Config, MembershipChange};
+use openconsensus::{Config, MembershipChange, SnapshotPolicy};
 use openconsensus_tests::engines::{Cluster, Test};
 
 fn engine(cluster: &mut Cluster, id: u64) -> &mut Engine<Test> {
@@ -67,8 +67,14 @@ fn commit_is_not_delayed_for_follower_with_waiting_client() {
 
 #[test]
 fn recovered_entries_count_towards_the_next_snapshot() {
-    let mut cluster =
-        Cluster::with_config(1, Config { snapshot_after_bytes: Some(10_000), ..Config::default() });
+    let mut cluster = Cluster::with_config(
+        1,
+        Config {
+            snapshot_policy: SnapshotPolicy::Fixed,
+            snapshot_after_bytes: Some(10_000),
+            ..Config::default()
+        },
+    );
     cluster.elect(1);
     for restarts in 0..2 {
         assert_eq!(cluster.metrics(1).snapshot.index, 0, "after {restarts} restarts");

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use openconsensus::engine::Input;
+use openconsensus::unstable::MembershipFields;
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, ByteForm, Commands, Config, Entries, Entry, JoinError, LogId, Membership, MembershipChange,
-    MembershipFields, Message, MessagePackCodec, Payload, Standing, StoreId,
+    ByteForm, Commands, Config, Entries, Entry, JoinError, LogId, Membership, MembershipChange, Message,
+    MessagePackCodec, Payload, Standing, StoreId,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Test, nodes};

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, ChangeMembershipError, Config, JoinError, LogId, MembershipChange, Message};
+use openconsensus::wire::Body;
+use openconsensus::{ChangeMembershipError, Config, JoinError, LogId, MembershipChange, Message};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Test, nodes};
 
 use super::known_bugs::common::change_error;

@@ -1,9 +1,8 @@
 //! Writes that a follower forwards to the leader.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{
-    Body, Commands, Condition, Config, Entry, LogId, Message, Payload, SessionId, SessionWrite,
-};
+use openconsensus::wire::Body;
+use openconsensus::{Commands, Condition, Config, Entry, LogId, Message, Payload, SessionId, SessionWrite};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 fn is_request(msg: &Letter) -> bool {

@@ -1,7 +1,8 @@
 //! Guards that matter only when a slow disk, a lost message or a dead voter coincides with another event.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, ChangeMembershipError, Config, LogId, MembershipChange, Message};
+use openconsensus::wire::Body;
+use openconsensus::{ChangeMembershipError, Config, LogId, MembershipChange, Message};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 /// The default `election_timeout_ms`.
@@ -63,11 +64,24 @@ fn joining_node_reports_store_id_only_once_durable() {
     cluster.add_fresh(2);
     cluster.slow_disk(2);
     // The node learns that it has lost an acknowledged entry, and changes its store id.
-    let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::new(1, 1) };
+    let heartbeat =
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::new(1, 1), forfeited_ms: 0 };
     cluster.receive(2, 1, Message::new(2, heartbeat));
     assert_ne!(cluster.metrics(2).store, cluster.node(2).disk.hard_state.store);
-    cluster.receive(2, 1, Message::new(2, Body::IdentityRequest { question: 7 }));
-    let is_response = |msg: &Letter| matches!(msg.body(), Some(Body::IdentityResponse { question: 7, .. }));
+    cluster.receive(
+        2,
+        1,
+        Message::new(
+            2,
+            Body::IdentityRequest {
+                request_id: 7,
+                application_data: Vec::new(),
+                deployment: Default::default(),
+            },
+        ),
+    );
+    let is_response =
+        |msg: &Letter| matches!(msg.body(), Some(Body::IdentityResponse { request_id: Some(7), .. }));
     assert!(cluster.intercept(is_response).is_empty());
     cluster.speed_up(2);
     assert_eq!(cluster.intercept(is_response).len(), 1);

@@ -1,10 +1,9 @@
 //! Health reports, the ranking of successors, and a sick leader's hand-over, rule by rule. The simulator covers lasting faults at random.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{
-    Body, ChangeMembershipError, Config, HealthFault, MembershipChange, NodeHealth, Rest, TransferError,
-    Tuning,
-};
+use openconsensus::monitoring::NodeHealth;
+use openconsensus::wire::{Body, Quiesce};
+use openconsensus::{ChangeMembershipError, Config, HealthFault, MembershipChange, TransferError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Priorities, nodes};
 
 const STALL: u64 = 1500;
@@ -69,7 +68,7 @@ fn leader_learns_of_a_stalled_state_machine_and_of_its_recovery() {
 
         // The first report of the recovery is lost.
         cluster.speed_up(3);
-        cluster.run_but(TIMEOUT, |letter| letter.body().is_some_and(|body| body.health_report().is_some()));
+        cluster.run_but(TIMEOUT, |letter| letter.body().is_some_and(|body| matches!(body, Body::Health(_))));
         cluster.run(2 * TIMEOUT);
         let recovered = health(&cluster, 3);
         assert_eq!((recovered.applied, recovered.fault), (Some(before + 1), None));
@@ -251,7 +250,7 @@ fn woken_follower_repeats_a_lost_wake_up() {
     let mut cluster = quiesced();
     let term = cluster.term(1);
     cluster.step(3, Input::Wake);
-    cluster.run_but(1, |letter| matches!(letter.body(), Some(Body::Rest(Rest::Over))));
+    cluster.run_but(1, |letter| matches!(letter.body(), Some(Body::Quiesce(Quiesce::Wake))));
     assert!(cluster.node(3).engine().is_waking());
     cluster.run(TIMEOUT / 4);
     assert!(!cluster.node(3).engine().is_waking());

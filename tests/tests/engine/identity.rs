@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::wire::{Body, NodeIdentity, Recipient};
 use openconsensus::{
-    Body, ChangeMembershipError, ClusterId, Config, HardState, HealthFault, InitializeError, Introduction,
-    JoinError, LogId, MembershipChange, Message, Recipient, RoleName, Standing, StoreId,
+    ChangeMembershipError, ClusterId, Config, HardState, HealthFault, InitializeError, JoinError, LogId,
+    MembershipChange, Message, RoleName, Standing, StoreId,
 };
 use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, Test, What, nodes};
 use tracing::span::{Attributes, Id, Record};
@@ -243,8 +244,14 @@ fn member_with_new_store_is_reported_and_excluded_from_quorum() {
 #[test]
 fn address_of_another_cluster_is_not_data_loss() {
     let mut cluster = bootstrapped();
-    let who = Introduction { store: StoreId::new(99), cluster: ClusterId::new(80), is_founding: false };
-    cluster.receive(1, 2, Message::new(7, Body::IdentityResponse { question: 0, who }));
+    let who =
+        NodeIdentity { store: StoreId::new(99), cluster: ClusterId::new(80), ..NodeIdentity::default() }
+            .into();
+    cluster.receive(
+        1,
+        2,
+        Message::new(7, Body::IdentityResponse { request_id: None, who, deployment: Default::default() }),
+    );
     let peer_status = |cluster: &Cluster| {
         let peer = &cluster.metrics(1).peers[&2];
         (peer.replaced, peer.other_cluster)
@@ -378,7 +385,14 @@ fn store_of_a_current_or_former_member_does_not_join_under_a_new_id() {
 fn node_with_a_truncated_addition_joins_no_other_cluster() {
     let (mut cluster, _) = with_truncated_addition();
     for inviter in [ClusterId::new(80), ClusterId::NONE] {
-        let mut request = Message::new(2, Body::IdentityRequest { question: 9 });
+        let mut request = Message::new(
+            2,
+            Body::IdentityRequest {
+                request_id: 9,
+                application_data: Vec::new(),
+                deployment: Default::default(),
+            },
+        );
         request.recipient.cluster = inviter;
         cluster.receive(4, 1, request);
         let response = cluster.intercept(|msg| msg.from == 4).pop().expect("node 4 responds");
@@ -523,7 +537,7 @@ fn message_from_another_cluster_is_rejected_and_reported() {
 #[test]
 fn message_without_store_id_does_not_depose_leader() {
     let mut cluster = bootstrapped();
-    let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+    let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
     let term = cluster.term(1);
     cluster.receive(1, 2, Message::new(term + 1_000_000, body));
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, term));
@@ -588,7 +602,7 @@ fn rejected_senders_are_logged_at_most_every_ten_seconds() {
     let mut cluster = bootstrapped();
     let send_heartbeat = |cluster: &mut Cluster, from: u64| {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(from.into()), group: 0 };
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
         cluster.receive(2, from, Message { recipient, ..Message::new(2, body) });
     };
     (100..200).for_each(|from| send_heartbeat(&mut cluster, from));
@@ -607,7 +621,7 @@ fn rejected_senders_are_logged_at_most_every_ten_seconds() {
     // Two members of one cluster that alternate in addressing the same wrong store are logged once.
     for from in [3, 1, 3, 1] {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(2), group: 0 };
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
         cluster.receive(2, from, Message { recipient, ..Message::new(2, body) });
         cluster.run(11_000);
     }

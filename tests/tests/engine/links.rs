@@ -4,9 +4,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{
-    AppendResult, Body, Config, Entries, Entry, InstallSnapshot, LogId, Message, Payload, Recipient, Tuning,
-};
+use openconsensus::wire::{AppendResult, Body, Recipient};
+use openconsensus::{Config, Entries, Entry, InstallSnapshot, LogId, Message, Payload, Tuning};
 use openconsensus_tests::engines::{
     Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes, number_of, sized_command,
 };

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use openconsensus::engine::Input;
-use openconsensus::{Body, Config, MembershipChange, Message, RoleName, Tuning, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, MembershipChange, Message, RoleName, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
 const INTERVAL_MS: u64 = 30;

@@ -1,7 +1,7 @@
 //! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
-use openconsensus::engine::{Input, Reply};
-use openconsensus::{Config, LogTime, MembershipChange, TransferError};
+use openconsensus::engine::Input;
+use openconsensus::{Config, LogTime};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
 
 use super::known_bugs::common::purging;
@@ -151,147 +151,95 @@ fn leader_keeps_leading_if_its_clock_is_set_back_or_slightly_forward() {
 #[test]
 fn correction_of_slow_clocks_reaches_log_time_before_the_next_command() {
     for ms in [501, 600_000, 50 * 365 * 24 * HOUR_MS] {
-        let mut cluster = with_clock_lag(Config::default(), [0; 3]);
-        // The leader then waits for forwarded writes, which it appends in any other transfer.
-        cluster.sends_advisories = true;
-        cluster.write(3, 1);
-        cluster.settle();
-        let before = step_clocks(&mut cluster, 1, &[1, 2, 3], ms);
-        let requests = [cluster.write(1, 2), cluster.write(3, 3)];
-        cluster.settle();
-        for request in requests {
-            assert!(
-                matches!(cluster.reply(request), Some(Reply::NotLeader { .. })),
-                "{:?}",
-                cluster.reply(request)
-            );
-        }
-        let leader = cluster.leader().unwrap();
-        assert_eq!(write(&mut cluster, leader), before + ms);
+        let mut cluster = reporting(3);
+        let before = step_clocks(&mut cluster, 1, &[2, 3, 1], ms);
+        let last = cluster.metrics(1).last;
+        cluster.write(1, 2);
+        assert_eq!(cluster.metrics(1).last, last, "a command is appended before the jump");
+        cluster.run(1);
+        assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + ms + 1, Some(1)));
     }
 }
 
-/// The outgoing voters still commit the leader's commands, and can still succeed it. Found by simulator seed 23134852.
 #[test]
-fn leader_whose_clock_is_ahead_appends_no_command_while_all_other_voters_are_leaving() {
-    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
-    let before = write(&mut cluster, 1);
-    cluster.change(1, MembershipChange::SetVoters([1].into()));
-    cluster.settle_but(|message| message.is_append());
-    assert!(cluster.membership(1).is_joint());
-    let corrected = LogTime::from_millis(NOON.as_millis().saturating_add_signed(before + HOUR_MS));
-    (1..=3).for_each(|id| set_clock(&mut cluster, id, corrected));
-    let request = cluster.write(1, 2);
-    cluster.run(10 * ELECTION_TIMEOUT_MS);
-    let reply = cluster.reply(request);
-    assert!(matches!(reply, Some(Reply::NotLeader { .. })), "{reply:?}");
-
-    // The change ends before the transfer does, and a sole voter keeps its log time.
-    assert!(!cluster.membership(1).is_joint() && cluster.membership(1).voters().iter().eq(&[1]));
-    assert_eq!(write(&mut cluster, 1), before + ELECTION_MS);
+fn log_time_follows_a_majority_without_the_leader() {
+    let mut cluster = reporting(3);
+    let before = step_clocks(&mut cluster, 1, &[2, 3], HOUR_MS);
+    cluster.run(1_000);
+    assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + HOUR_MS + 1_000, Some(1)));
 }
 
 #[test]
-fn step_of_the_leaders_clock_alone_expires_nothing() {
-    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+fn step_of_the_leaders_clock_alone_expires_nothing_and_deposes_nobody() {
+    let mut cluster = reporting(3);
     let before = step_clocks(&mut cluster, 1, &[1], 8 * HOUR_MS);
-    cluster.settle();
-    let leader = cluster.leader().unwrap();
-    assert_eq!(write(&mut cluster, leader), before);
-
-    let back = cluster.transfer(leader, Some(1));
-    cluster.settle();
-    let reply = cluster.reply(back);
-    assert!(matches!(reply, Some(Reply::TransferFailed(TransferError::Declined { target: 1 }))), "{reply:?}");
-
-    // Nor does it win the elections that follow.
-    for _ in 0..10 {
-        let leader = cluster.leader().unwrap();
-        cluster.crash(leader);
-        let next = cluster.elect_any();
-        assert_ne!(next, 1);
-        cluster.restart(leader);
-        cluster.run(ELECTION_TIMEOUT_MS);
-    }
-}
-
-#[test]
-fn leader_whose_clock_is_ahead_steps_down_if_no_voter_takes_over() {
-    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
-    let before = step_clocks(&mut cluster, 1, &[1], 8 * HOUR_MS);
-    let is_timeout_now = |body: Option<&_>| matches!(body, Some(openconsensus::Body::TimeoutNow));
-    cluster.run_but(20 * ELECTION_TIMEOUT_MS, |message| is_timeout_now(message.body()));
-    let leader = cluster.leader().unwrap();
-    assert_ne!(leader, 1);
-    assert_eq!(write(&mut cluster, leader), before + 2 * ELECTION_MS);
-}
-
-/// Node 1 appends entries with a wrong time that no other node receives. Its clock is corrected long before it leads again.
-#[test]
-fn overwritten_entries_do_not_move_log_time() {
-    for by_snapshot in [false, true] {
-        let mut cluster = with_clock_lag(purging(), [0; 3]);
-        cluster.elect_until(2);
-        write(&mut cluster, 2);
-        reboot(&mut cluster, 1, 8 * HOUR_MS);
-        cluster.skip(ELECTION_TIMEOUT_MS);
-        cluster.step(1, Input::ForceCampaign);
-        cluster.settle_but(|message| message.is_append());
-        assert!(
-            cluster.is_leader(1)
-                && after_noon(8 * HOUR_MS) <= cluster.node(1).disk.entries().last().unwrap().time
-        );
-        cluster.isolate(&[1]);
-        set_clock(&mut cluster, 1, NOON);
-        cluster.elect_until(2);
-        let granted = write(&mut cluster, 2);
-        if by_snapshot {
-            cluster.build_snapshot(2);
-        }
-        cluster.heal();
-        cluster.run(10 * ELECTION_TIMEOUT_MS);
-        assert_eq!(cluster.node(1).disk.entries().is_empty(), by_snapshot);
-        cluster.transfer(2, Some(1));
-        cluster.settle();
-        let time = write(&mut cluster, 1);
-        assert!((granted..=granted + ELECTION_MS).contains(&time), "{granted}, {time}");
-    }
+    cluster.run(1_000);
+    assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + 1_000, Some(1)));
 }
 
 #[test]
 fn downtime_counts_after_a_full_restart() {
-    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
+    let mut cluster = reporting(3);
     let before = write(&mut cluster, 1);
-    (1..=3).for_each(|id| cluster.crash(id));
-    (1..=3).for_each(|id| cluster.restart(id));
-    set_clock(
-        &mut cluster,
-        2,
-        LogTime::from_millis(NOON.as_millis().saturating_add_signed(before + HOUR_MS)),
-    );
+    (1..=3).for_each(|id| reboot(&mut cluster, id, before + HOUR_MS));
     cluster.elect(2);
-    assert_eq!(write(&mut cluster, 2), before + HOUR_MS + ELECTION_TIMEOUT_MS.cast_signed());
+    assert_eq!(write(&mut cluster, 2), before + HOUR_MS + TIMEOUT_MS);
 }
 
+/// All nodes restart after 100 s, one of them with a wrong clock. Node 3 returns only after node 1 or 2 has granted a lease.
 #[test]
-fn sick_leader_does_not_keep_asking_a_voter_that_has_resigned_for_its_clock() {
-    let mut cluster = with_clock_lag(Config::default(), [0; 3]);
-    cluster.sends_advisories = true;
-    step_clocks(&mut cluster, 1, &[1], HOUR_MS);
-    cluster.run(ELECTION_TIMEOUT_MS);
-    let leader = cluster.leader().unwrap();
-    for id in [5 - leader, leader] {
-        cluster.step(id, Input::DiskFull { is_full: true });
-        cluster.run(ELECTION_TIMEOUT_MS);
+fn one_wrong_clock_after_a_full_restart_cuts_no_lease() {
+    const DOWN_MS: i64 = 100_000;
+    for (wrong, winner) in [(1, 1), (1, 2), (3, 1)] {
+        for error_ms in [2 * HOUR_MS, -2 * HOUR_MS, -50_000] {
+            let case = format!("node {wrong} is off by {error_ms} ms, and node {winner} wins");
+            let mut cluster = reporting(3);
+            let before = write(&mut cluster, 1);
+            let clock =
+                |id, elapsed_ms| before + DOWN_MS + elapsed_ms + if id == wrong { error_ms } else { 0 };
+            cluster.crash(3);
+            (1..=2).for_each(|id| reboot(&mut cluster, id, clock(id, 0)));
+            cluster.elect(winner);
+            cluster.run(1_000);
+            let (granted, mut elapsed_ms) = (write_to_leader(&mut cluster), TIMEOUT_MS + 1_000);
+            assert!(granted <= before + DOWN_MS + elapsed_ms, "{case}");
+
+            cluster.restart(3);
+            set_clock(&mut cluster, 3, after_noon(clock(3, elapsed_ms)));
+            let granted_at = elapsed_ms;
+            for next in [3, 1, 2, 3] {
+                cluster.run(1_000);
+                cluster.transfer(cluster.leader().unwrap(), Some(next));
+                cluster.run(1_000);
+                elapsed_ms += 2_000;
+                assert_eq!(write_to_leader(&mut cluster), granted + elapsed_ms - granted_at, "{case}");
+                assert_eq!(cluster.leader(), Some(next), "{case}");
+            }
+        }
     }
-    cluster.run(25_000);
-    assert_eq!((cluster.leader(), cluster.metrics(leader).counters.transfers_begun), (Some(leader), 1));
-    set_clock(&mut cluster, 1, NOON);
-    cluster.run(6_000);
-    assert_eq!(cluster.leader(), Some(1));
 }
 
-/// Voters with right clocks that report to their leader, node 1.
+/// Otherwise the two right clocks would make up for it after the next restart, and cut the leases granted since.
+#[test]
+fn forfeited_time_is_stored() {
+    let mut cluster = reporting(3);
+    let before = write(&mut cluster, 1);
+    cluster.crash(3);
+    reboot(&mut cluster, 1, before + HOUR_MS);
+    reboot(&mut cluster, 2, before);
+    cluster.elect(1);
+    cluster.run(1_000);
+    let granted = write_to_leader(&mut cluster);
+    cluster.crash(2);
+    reboot(&mut cluster, 1, granted + HOUR_MS);
+    cluster.restart(3);
+    set_clock(&mut cluster, 3, after_noon(granted + HOUR_MS));
+    cluster.elect(1);
+    cluster.run(1_000);
+    assert_eq!(write_to_leader(&mut cluster), granted + TIMEOUT_MS + 1_000);
+}
+
+/// Voters with right clocks. Node 1 leads.
 fn reporting(voters: u64) -> Cluster {
     let mut cluster = Cluster::of(voters);
     cluster.sends_advisories = true;
@@ -330,38 +278,27 @@ fn winner_whose_clock_is_ahead_of_the_log_time_that_it_has_seen_expires_nothing(
         cluster.run(5_000);
         fail_over_to(&mut cluster, 3);
         cluster.settle();
-        assert!(!fast.contains(&cluster.leader().unwrap()));
+        assert_eq!(cluster.leader(), Some(3));
         assert_eq!(write_to_leader(&mut cluster), before + 5_000 + TIMEOUT_MS);
     }
 }
 
 /// A skew of a second is ordinary on a machine without NTP, and must not veto an operator or a balancer.
 #[test]
-fn voter_whose_clock_is_ahead_keeps_leadership_after_a_repeated_transfer_and_expires_nothing() {
+fn voter_whose_clock_is_ahead_keeps_leadership_after_a_transfer_and_expires_nothing() {
     let mut cluster = reporting(3);
     let before = step_clocks(&mut cluster, 1, &[3], 1_000);
-    for (round, (target, stays)) in (1..).zip([(3, false), (3, true), (1, true), (3, true)]) {
+    for (round, target) in (1..).zip([3, 1, 3]) {
         cluster.transfer(cluster.leader().unwrap(), Some(target));
         cluster.run(1_000);
-        assert_eq!(cluster.is_leader(target), stays, "round {round}");
+        assert!(cluster.is_leader(target), "round {round}");
         assert_eq!(write_to_leader(&mut cluster), before + round * 1_000);
     }
 }
 
-#[test]
-fn voter_whose_clock_is_ahead_serves_without_a_jump_if_no_other_can_lead() {
-    let mut cluster = reporting(3);
-    let before = step_clocks(&mut cluster, 1, &[3], 2 * HOUR_MS);
-    fail_over_to(&mut cluster, 3);
-    let is_campaign = |body: Option<&_>| matches!(body, Some(openconsensus::Body::VoteRequest { .. }));
-    cluster.run_but(20 * ELECTION_TIMEOUT_MS, |message| message.from == 2 && is_campaign(message.body()));
-    assert_eq!(cluster.leader(), Some(3));
-    assert_eq!(write_to_leader(&mut cluster), before + 21 * TIMEOUT_MS);
-}
-
 /// The time of its last entry is ten seconds old, so it must not continue from that either.
 #[test]
-fn winner_that_has_rebooted_leaves_log_time_to_a_voter_that_knows_it() {
+fn winner_that_has_rebooted_takes_log_time_from_a_voter_that_knows_it() {
     for error_ms in [2 * HOUR_MS, 0, -2 * HOUR_MS] {
         let mut cluster = reporting(3);
         let before = write(&mut cluster, 1);
@@ -386,7 +323,7 @@ fn idle_time_counts_if_all_remaining_voters_have_rebooted() {
     assert_eq!(write_to_leader(&mut cluster), before + 11_000 + TIMEOUT_MS);
 }
 
-/// A voter with a fault confirms it too.
+/// The clock of a voter with a fault counts too.
 #[test]
 fn correction_during_an_election_reaches_log_time_before_the_next_command() {
     for is_full in [false, true] {
@@ -394,8 +331,6 @@ fn correction_during_an_election_reaches_log_time_before_the_next_command() {
         cluster.step(2, Input::DiskFull { is_full });
         let before = step_clocks(&mut cluster, 1, &[2, 3], HOUR_MS);
         fail_over_to(&mut cluster, 3);
-        let early = cluster.write(3, 2);
-        assert!(matches!(cluster.reply(early), Some(Reply::NotLeader { .. })));
         cluster.settle();
         assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + TIMEOUT_MS);
     }

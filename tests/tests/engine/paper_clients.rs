@@ -1,7 +1,8 @@
 //! Client interaction: Raft paper section 8; thesis 6.2 to 6.4.
 
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, ClusterId, Config, InstallSnapshot, LogId, Message, Recipient, RoleName, Tuning};
+use openconsensus::wire::{Body, Recipient};
+use openconsensus::{ClusterId, Config, InstallSnapshot, LogId, Message, RoleName, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
 use super::known_bugs::common::{is_read_failed, read_index};
@@ -98,7 +99,10 @@ fn thesis_6_4_earlier_heartbeat_round_does_not_confirm_read() {
     cluster.receive(
         1,
         2,
-        Message::new(term, Body::HeartbeatResponse { round: 0, promise_ms: 0, election_timeout_ms: 0 }),
+        Message::new(
+            term,
+            Body::HeartbeatResponse { round: 0, promise_ms: 0, election_timeout_ms: 0, wall: None },
+        ),
     );
     assert_eq!(read_index(&cluster, read), None);
     own_round.into_iter().for_each(|msg| cluster.deliver(msg));
@@ -122,7 +126,7 @@ fn stale_term_response_does_not_confirm_read() {
             from,
             Message::new(
                 old,
-                Body::HeartbeatResponse { round: 1_000, promise_ms: 0, election_timeout_ms: 0 },
+                Body::HeartbeatResponse { round: 1_000, promise_ms: 0, election_timeout_ms: 0, wall: None },
             ),
         );
         let term = cluster.term(2);
@@ -131,7 +135,7 @@ fn stale_term_response_does_not_confirm_read() {
             from,
             Message::new(
                 term,
-                Body::HeartbeatResponse { round: 1_000, promise_ms: 0, election_timeout_ms: 0 },
+                Body::HeartbeatResponse { round: 1_000, promise_ms: 0, election_timeout_ms: 0, wall: None },
             ),
         );
     }

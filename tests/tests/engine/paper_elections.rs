@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{
-    AppendResult, Body, Config, Entries, ForgetLeaderError, MembershipChange, Message, RoleName, Tuning,
-    VoteKind,
-};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
+use openconsensus::{Config, Entries, ForgetLeaderError, MembershipChange, Message, RoleName, Tuning};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
 use super::known_bugs::common::granted;
@@ -164,8 +162,9 @@ fn duplicate_or_stale_vote_is_not_counted() {
     cluster.settle_but(|msg| msg.is_vote_request() && msg.to != 2 || msg.is_vote_response());
     assert_eq!(cluster.role(1), RoleName::Candidate);
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
-    let response =
-        |term, campaign, kind| Message::new(term, Body::VoteResponse { kind, campaign, granted: true });
+    let response = |term, campaign, kind| {
+        Message::new(term, Body::VoteResponse { kind, campaign, granted: true, clock: None })
+    };
     for _ in 0..3 {
         cluster.receive(1, 2, response(term, campaign, VoteKind::Normal));
     }
@@ -222,7 +221,7 @@ fn rejection_is_not_counted_as_vote() {
     cluster.lose_all();
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
     for id in [2, 3] {
-        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: false };
+        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: false, clock: None };
         cluster.receive(1, id, Message::new(term + 3, body));
     }
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Follower, term + 3));
@@ -431,7 +430,7 @@ fn vote_of_earlier_term_resumes_no_campaign() {
     cluster.time_out(1);
     cluster.deliver(vote);
     // With the current term, only the campaign id rejects it.
-    let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
+    let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true, clock: None };
     cluster.receive(1, 2, Message::new(term, body));
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::PreCandidate, term));
 }

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, Config, Index, LogId, MembershipChange, Message, Tuning, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, Index, LogId, MembershipChange, Message, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, What};
 use openconsensus_tests::panics;
 
@@ -59,7 +60,7 @@ fn would_vote(cluster: &mut Cluster, voter: u64, candidate: u64, kind: VoteKind)
 }
 
 fn response(promise_ms: u64, round: u64, term: u64) -> Message<openconsensus_tests::engines::Test> {
-    Message::new(term, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0 })
+    Message::new(term, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0, wall: None })
 }
 
 // ---- promises ----
@@ -126,7 +127,7 @@ fn promise_allows_reelection_and_transfer() {
 fn promise_outlives_its_term() {
     let mut cluster = led_by_node_1(3);
     let term = cluster.term(2) + 5;
-    let late = Body::VoteResponse { kind: VoteKind::Pre, campaign: 7, granted: false };
+    let late = Body::VoteResponse { kind: VoteKind::Pre, campaign: 7, granted: false, clock: None };
     cluster.receive(2, 3, Message::new(term, late));
     assert_eq!((cluster.term(2), cluster.metrics(2).leader), (term, None));
     assert!(!would_vote(&mut cluster, 2, 3, VoteKind::Normal));
@@ -471,7 +472,7 @@ fn lease_stays_revoked_after_timeout_now() {
 fn lease_ends_with_the_term() {
     let mut cluster = led_by_node_1(3);
     let term = cluster.term(1) + 1;
-    let rejection = Body::VoteResponse { kind: VoteKind::Normal, campaign: 0, granted: false };
+    let rejection = Body::VoteResponse { kind: VoteKind::Normal, campaign: 0, granted: false, clock: None };
     cluster.receive(1, 2, Message::new(term, rejection));
     assert!(!cluster.is_leader(1));
     assert_eq!(lease(&cluster, 1), None);

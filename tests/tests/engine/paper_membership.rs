@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, ChangeMembershipError, Config, InitializeError, LogId, Membership, MembershipChange, Message,
-    ProgressName, RoleName, Tuning,
+    ChangeMembershipError, Config, InitializeError, LogId, Membership, MembershipChange, Message, RoleName,
+    Tuning,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
@@ -246,12 +248,15 @@ fn non_member_response_does_not_depose_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = cluster.term(1);
-    let result = openconsensus::AppendResult::StaleTerm;
+    let result = openconsensus::wire::AppendResult::StaleTerm;
     cluster.receive(1, 9, Message::new(term + 100, Body::AppendResponse { result }));
     cluster.receive(
         1,
         9,
-        Message::new(term + 100, Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 }),
+        Message::new(
+            term + 100,
+            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
+        ),
     );
     assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
 }

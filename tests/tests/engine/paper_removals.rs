@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, Config, LogId, MembershipChange, Message, RoleName, Standing, Tuning, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, LogId, MembershipChange, Message, RoleName, Standing, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
 use super::known_bugs::common::{granted, heartbeats, ids, is_changed, with_learners};
@@ -85,7 +86,7 @@ fn removal_notice_applies_only_to_current_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let (term, membership) = (cluster.term(1), LogId::new(9, 9));
-    let removed = |campaign| Message::new(term, Body::Removed { campaign, membership });
+    let removed = |campaign| Message::new(term, Body::Removed { campaign: Some(campaign), membership });
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::Timeout);
     let early = cluster.campaign_of(3);

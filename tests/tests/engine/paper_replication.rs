@@ -1,7 +1,9 @@
 //! Log replication: Raft paper 5.3 and 5.5; thesis 3.5.
 
 use openconsensus::engine::Input;
-use openconsensus::{AppendResult, Body, Config, Entries, LogId, Message, ProgressName, Term, Tuning};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::{AppendResult, Body};
+use openconsensus::{Config, Entries, LogId, Message, Term, Tuning};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, command_at, log_of};
 
 use super::known_bugs::common::{append, append_response};
@@ -163,7 +165,8 @@ fn follower_does_not_commit_unmatched_entries() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 3]), (2, &[1, 1, 2]), (3, &[1, 1, 3])]);
     append_response(&mut cluster, 2, 1, append(4, 2, &[1, 1], 3));
     assert_eq!(cluster.committed(2), 2);
-    let heartbeat = Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO };
+    let heartbeat =
+        Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO, forfeited_ms: 0 };
     cluster.receive(2, 1, Message::new(4, heartbeat));
     assert_eq!(cluster.committed(2), 2, "entry 3 has a different term on the follower");
     cluster.lose_all();
@@ -181,7 +184,7 @@ fn commit_index_is_clamped_to_log() {
     let result = append_response(&mut cluster, 2, 1, append(2, 1, &[1], 90));
     assert_eq!(result, AppendResult::Matched { matched: 1 });
     for body in [
-        Body::Heartbeat { round: 1, commit: LogId::new(2, 90), matched: LogId::ZERO },
+        Body::Heartbeat { round: 1, commit: LogId::new(2, 90), matched: LogId::ZERO, forfeited_ms: 0 },
         Body::Commit { commit: LogId::new(2, 91) },
     ] {
         cluster.receive(2, 1, Message::new(2, body));

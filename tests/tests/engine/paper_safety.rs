@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use openconsensus::engine::Input;
-use openconsensus::{Body, Config, Entries, LogId, Message, RoleName, Term, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, Entries, LogId, Message, RoleName, Term};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
 fn is_grant(msg: &Letter) -> bool {

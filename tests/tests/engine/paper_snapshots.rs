@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, SnapshotId};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::{AppendResult, Body, SnapshotPart};
 use openconsensus::{
-    AppendResult, Body, Config, Entries, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipChange,
-    Message, ProgressName, SnapshotError, SnapshotMeta, SnapshotPart, Term, Tuning,
+    Config, Entries, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipChange, Message,
+    SnapshotError, SnapshotMeta, SnapshotPolicy, Term, Tuning,
 };
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
@@ -43,7 +45,7 @@ fn offer_part(
 ) -> Option<InstallSnapshotResponse> {
     let request = cluster.request();
     let snapshot = InstallSnapshot {
-        recipient: openconsensus::Recipient::default(),
+        recipient: openconsensus::wire::Recipient::default(),
         term,
         leader,
         meta: meta(last),
@@ -73,6 +75,7 @@ fn section_7_each_server_snapshots_and_purges_independently() {
 #[test]
 fn section_7_log_growth_triggers_snapshot() {
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(10),
         tuning: Tuning { snapshot_jitter_percent: 0, ..purging().tuning },
         ..purging()
@@ -267,6 +270,7 @@ fn follower_catches_up_from_any_purge_point() {
 #[test]
 fn log_is_retained_while_snapshot_is_in_flight() {
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(5),
         tuning: Tuning { log_hold_entries_max: 1_000, ..purging().tuning },
         ..purging()
@@ -399,8 +403,8 @@ fn snapshot_below_commit_index_is_ignored() {
 fn continuation_of_unknown_transfer_is_rejected() {
     let mut cluster = with_commands(3, &[]);
     let (term, last) = (cluster.term(2), cluster.metrics(2).last);
-    let continuation = SnapshotPart { transfer: 7, start: 100, is_question: false };
-    let offset_probe = SnapshotPart { transfer: 7, start: 0, is_question: true };
+    let continuation = SnapshotPart { transfer: 7, start: 100, is_offset_probe: false };
+    let offset_probe = SnapshotPart { transfer: 7, start: 0, is_offset_probe: true };
     for part in [continuation, offset_probe] {
         for (last, installed) in [(LogId::new(term, 50), None), (last, Some(last.index))] {
             let response = offer_part(&mut cluster, 2, (1, term), last, part).expect("no immediate response");

@@ -1,7 +1,8 @@
 //! Leadership transfers requested on any node, and their replies when messages are lost, delayed or duplicated.
 
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, Config, Message, RoleName, TransferAnswer, TransferError, Tuning};
+use openconsensus::wire::{Body, TransferStatus};
+use openconsensus::{Config, Message, RoleName, TransferError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
 use super::known_bugs::common::{purging, with_learners};
@@ -108,7 +109,7 @@ fn duplicate_request_starts_no_second_transfer() {
         assert!(
             matches!(
                 responses.last().and_then(Letter::body),
-                Some(Body::TransferResponse { answer: TransferAnswer::Refused(_), .. })
+                Some(Body::TransferResponse { answer: TransferStatus::Refused(_), .. })
             ),
             "{responses:?}"
         );
@@ -131,7 +132,7 @@ fn mismatched_response_is_ignored() {
     let Some(Body::TransferRequest { transfer, .. }) = requests[0].body() else { panic!("{requests:?}") };
     let (transfer, term) = (*transfer, cluster.term(1));
     let leads = |transfer| {
-        let answer = TransferAnswer::Leads { leader: 3 };
+        let answer = TransferStatus::Leads { leader: 3 };
         Message::new(term, Body::TransferResponse { transfer, answer })
     };
     cluster.receive(2, 1, leads(transfer - 1));

@@ -1,9 +1,10 @@
 //! Who leads beside witnesses, zones and full disks, and what a leader serves while it cannot commit.
 
 use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, ChangeMembershipError, ClusterId, Config, HardState, HealthFault, MembershipChange, Message,
-    StoreId, Tuning, ZoneLoss,
+    ChangeMembershipError, ClusterId, Config, HardState, HealthFault, MembershipChange, Message,
+    SnapshotPolicy, StoreId, Tuning, ZoneLoss,
 };
 use openconsensus_tests::engines::{
     Cluster, Disk, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, nodes, sized_command,
@@ -487,7 +488,12 @@ fn lower_zone_rule_that_unblocks_nothing_gets_a_response() {
 #[test]
 fn founding_witness_replaces_a_voter_that_never_caught_up() {
     let tuning = Tuning { log_keep_bytes: 0, ..config().tuning };
-    let mut cluster = Cluster::empty(Config { snapshot_after_entries: Some(1), tuning, ..config() });
+    let mut cluster = Cluster::empty(Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(1),
+        tuning,
+        ..config()
+    });
     for (id, store) in [(1, StoreId::of_witness(1)), (2, StoreId::new(2)), (3, StoreId::new(3))] {
         cluster.place(id, Disk::new(HardState { store, ..HardState::default() }, Vec::new()));
         cluster.restart(id);
@@ -518,7 +524,13 @@ fn witness_keeps_its_retained_log_despite_a_request_to_purge() {
 #[test]
 fn leader_knows_when_the_witness_no_longer_covers_a_voter() {
     let tuning = Tuning { log_hold_entries_max: 20, ..config().tuning };
-    let limits = Config { snapshot_after_entries: Some(5), log_keep_entries: 2, tuning, ..config() };
+    let limits = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(5),
+        log_keep_entries: 2,
+        tuning,
+        ..config()
+    };
     let mut cluster = led_by_1(Cluster::with_layout("abC", 1, limits));
     cluster.crash(2);
     let mut seen = Vec::new();

@@ -2,7 +2,8 @@
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::monitoring::PriorityWait;
-use openconsensus::{Body, Config, MembershipChange, Message, Tuning, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, MembershipChange, Message, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, Priorities};
 
 const PERIOD: u64 = 10 * TIMEOUT;
@@ -176,7 +177,7 @@ fn later_term_in_probe_response_does_not_depose_leader() {
     let term = cluster.term(1);
     let probe = next_message(&mut cluster, Letter::is_vote_request);
     let Some(&Body::VoteRequest { campaign, .. }) = probe.body() else { panic!("{probe:?}") };
-    let response = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: false };
+    let response = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: false, clock: None };
     cluster.receive(3, 2, Message::new(term + 5, response));
     cluster.run(2 * TIMEOUT);
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term));

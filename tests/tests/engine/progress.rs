@@ -1,7 +1,8 @@
 //! Preferences and timeouts delay a connected quorum, but do not stop it. The model checker covers this in every state.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, Config, HealthFault, MembershipChange, TransferError, Tuning};
+use openconsensus::wire::Body;
+use openconsensus::{Config, HealthFault, MembershipChange, TransferError, Tuning};
 use openconsensus_tests::engines::{
     Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, nodes, sized_command,
 };

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::wire::{AppendResult, Body, Quiesce};
 use openconsensus::{
-    AppendResult, Body, ChangeMembershipError, Config, Entry, LogId, LogTime, Membership, MembershipChange,
-    Message, Payload, Rest, Standing, Tuning,
+    ChangeMembershipError, Config, Entry, LogId, LogTime, Membership, MembershipChange, Message, Payload,
+    SnapshotPolicy, Standing, Tuning,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, nodes};
 
@@ -33,7 +34,7 @@ fn reply(cluster: &mut Cluster, request: RequestId) -> Reply<Test> {
 }
 
 fn is_offer(msg: &Letter) -> bool {
-    matches!(msg.body(), Some(Body::Rest(Rest::Offered { .. })))
+    matches!(msg.body(), Some(Body::Quiesce(Quiesce::Request { .. })))
 }
 
 /// Three quiesced voters with an arbitrary leader, and that leader's id.
@@ -395,7 +396,13 @@ fn writes_reveal_a_follower_that_failed_while_quiesced() {
 #[test]
 fn follower_that_misses_purged_entries_gets_snapshot() {
     let tuning = Tuning { log_hold_entries_max: 0, ..Tuning::default() };
-    let config = Config { snapshot_after_entries: Some(5), log_keep_entries: 0, tuning, ..Config::default() };
+    let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(5),
+        log_keep_entries: 0,
+        tuning,
+        ..Config::default()
+    };
     let mut cluster = quiesced(config);
     for command in 0..20 {
         cluster.write(1, command);
@@ -546,7 +553,7 @@ fn waking_follower_gets_the_appends_in_flight_again_only_if_they_are_lost() {
         if are_lost {
             entries += cluster.intercept(|letter| letter.to == 2 && letter.is_append()).len();
         }
-        cluster.receive(1, 2, Message::new(cluster.term(1), Body::Rest(Rest::Over)));
+        cluster.receive(1, 2, Message::new(cluster.term(1), Body::Quiesce(Quiesce::Wake)));
         while let Some(letter) = cluster.take_oldest() {
             if let (2, Some(Body::Append { entries: sent, .. })) = (letter.to, letter.body()) {
                 entries += sent.len();

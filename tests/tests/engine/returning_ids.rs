@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{
-    Body, ChangeMembershipError, Config, Introduction, JoinError, MembershipChange, Message, Standing,
-    StoreId,
-};
+use openconsensus::wire::{Body, NodeIdentity};
+use openconsensus::{ChangeMembershipError, Config, JoinError, MembershipChange, Message, Standing, StoreId};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What, nodes};
 
 use crate::identity::{add, bootstrapped, initialize, join_error, place_store};
@@ -40,7 +38,7 @@ pub(super) fn hold(cluster: &mut Cluster, is_held: impl Fn(&Letter) -> bool) -> 
 pub(super) fn begin_return(cluster: &mut Cluster) -> Letter {
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([3])));
     cluster.step(1, Input::ChangeMembership { request, change, expected: None });
-    hold(cluster, |letter| matches!(letter.body(), Some(Body::IdentityResponse { question: 1.., .. })))
+    hold(cluster, |letter| matches!(letter.body(), Some(Body::IdentityResponse { request_id: Some(_), .. })))
 }
 
 pub(super) fn assert_becomes_voter(cluster: &mut Cluster, id: u64) {
@@ -155,11 +153,18 @@ fn node_of_an_earlier_release_does_not_return() {
     remove_and_wipe(&mut cluster, 3);
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([3])));
     cluster.step(1, Input::ChangeMembership { request, change, expected: None });
-    let response =
-        hold(&mut cluster, |it| matches!(it.body(), Some(Body::IdentityResponse { question: 1.., .. })));
-    let Some(&Body::IdentityResponse { question, who }) = response.body() else { panic!("{response:?}") };
-    let who = Introduction { store: who.store, ..Introduction::default() };
-    cluster.receive(1, 3, Message::new(0, Body::IdentityResponse { question, who }));
+    let response = hold(&mut cluster, |it| {
+        matches!(it.body(), Some(Body::IdentityResponse { request_id: Some(_), .. }))
+    });
+    let Some(&Body::IdentityResponse { request_id, ref who, .. }) = response.body() else {
+        panic!("{response:?}")
+    };
+    let who = NodeIdentity { store: who.store, ..NodeIdentity::default() }.into();
+    cluster.receive(
+        1,
+        3,
+        Message::new(0, Body::IdentityResponse { request_id, who, deployment: Default::default() }),
+    );
     assert_eq!(join_error(&cluster, request), JoinError::IdUsed { id: 3 });
 }
 

@@ -2,8 +2,11 @@
 
 use std::cell::Cell;
 
-use openconsensus::engine::{Input, Reply, SnapshotId};
-use openconsensus::{Config, Index, LogId, MembershipChange, NodeOptions, PurgeError, SnapshotError, Tuning};
+use openconsensus::engine::{Input, Reply, SnapshotId, ValidConfig};
+use openconsensus::wire::Body;
+use openconsensus::{
+    Config, Index, LogId, MembershipChange, PurgeError, SnapshotError, SnapshotPolicy, Tuning,
+};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
 /// Builds snapshots only on request, and purges the whole log up to them.
@@ -42,6 +45,7 @@ fn built(cluster: &Cluster, id: u64) -> u64 {
 #[test]
 fn jitter_staggers_snapshots_without_delaying_them() {
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(100),
         tuning: Tuning { snapshot_jitter_percent: 50, ..manual().tuning },
         ..manual()
@@ -78,6 +82,7 @@ fn jitter_staggers_snapshots_without_delaying_them() {
 fn size_and_age_triggers_apply_to_followers_and_learners() {
     let limits = [
         Config {
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_bytes: Some(56 * 10),
             tuning: Tuning { snapshot_jitter_percent: 0, ..manual().tuning },
             ..manual()
@@ -107,7 +112,8 @@ fn size_and_age_triggers_apply_to_followers_and_learners() {
 /// Truncated entries do not count, nor do those whose sizes were lost in a restart.
 #[test]
 fn log_bytes_exclude_truncated_and_recovered_entries() {
-    let config = Config { snapshot_after_bytes: Some(56 * 20), ..manual() };
+    let config =
+        Config { snapshot_policy: SnapshotPolicy::Fixed, snapshot_after_bytes: Some(56 * 20), ..manual() };
     let mut cluster = with_commands(3, config, 3, &[]);
     let before = cluster.metrics(3).log_bytes;
     assert_eq!(before, 48 + 3 * 56, "the first entry predates the start and is not counted");
@@ -182,6 +188,7 @@ fn corrupt_snapshots_are_rebuilt_with_backoff() {
 #[test]
 fn failed_builds_and_installs_are_retried_with_backoff() {
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(2),
         tuning: Tuning { snapshot_jitter_percent: 0, ..manual().tuning },
         ..manual()
@@ -372,8 +379,7 @@ const ENTRY_BYTES: u64 = 56;
 
 /// Limits the held log to the size of 20 entries, and not by their number.
 fn limit_held_log(cluster: &mut Cluster, id: u64) {
-    let config = Config { tuning: Tuning::default(), ..manual() }.validate().unwrap();
-    let config = config.with_options(NodeOptions::default().log_hold_bytes_max(20 * ENTRY_BYTES));
+    let config = holding(Config { tuning: Tuning::default(), ..manual() }, 20 * ENTRY_BYTES);
     cluster.step(id, Input::Reconfigure { config: Box::new(config) });
 }
 
@@ -382,7 +388,7 @@ fn with_absent_member(cluster: fn(u64, Config) -> Cluster) -> Cluster {
     let config = Config { tuning: Tuning::default(), ..manual() };
     let mut cluster = cluster(3, config.clone());
     // An engine knows no free space, so only a limit lets it hold the log.
-    let config = config.validate().unwrap().with_options(NodeOptions::default().log_hold_bytes_max(1 << 30));
+    let config = holding(config, 1 << 30);
     (1..=3).for_each(|id| cluster.step(id, Input::Reconfigure { config: Box::new(config.clone()) }));
     cluster.sends_advisories = true;
     cluster.elect(1);
@@ -438,7 +444,7 @@ fn lag_that_comes_and_goes_causes_at_most_one_report_per_heartbeat() {
     cluster.sends_advisories = true;
     let reports = Cell::new(0);
     let count = |letter: &Letter| {
-        let is_report = letter.to == 2 && letter.body().is_some_and(|body| body.health_report().is_some());
+        let is_report = letter.to == 2 && letter.body().is_some_and(|body| matches!(body, Body::Health(_)));
         reports.set(reports.get() + u64::from(is_report));
         false
     };
@@ -455,7 +461,6 @@ fn lag_that_comes_and_goes_causes_at_most_one_report_per_heartbeat() {
     assert!((2..=INTERVALS + 1).contains(&reports.get()), "{reports:?}");
 }
 
-/// As under a leader of an earlier release.
 #[test]
 fn follower_releases_the_log_if_its_leader_reports_nothing() {
     for cluster in [Cluster::with_config, Cluster::of_hosts] {
@@ -482,7 +487,7 @@ fn follower_that_catches_up_at_once_keeps_its_unapplied_log_within_the_limit() {
     let tuning = Tuning { append_bytes_max: 1024, ..manual().tuning };
     let config = Config { uncommitted_bytes_max: 1024, command_bytes_max: 100, tuning, ..manual() };
     let mut cluster = with_commands(3, config.clone(), 0, &[]);
-    let config = config.validate().unwrap().with_options(NodeOptions::default().log_hold_bytes_max(1024));
+    let config = holding(config, 1024);
     cluster.step(3, Input::Reconfigure { config: Box::new(config) });
     cluster.node_mut(3).is_machine_slow = true;
     write(&mut cluster, 200);
@@ -498,7 +503,12 @@ fn held_entries(cluster: &Cluster) -> u64 {
 #[test]
 fn log_held_for_a_slow_peer_is_limited_in_bytes_by_default() {
     let tuning = Tuning { log_keep_bytes: 0, snapshot_jitter_percent: 0, ..Tuning::default() };
-    let config = Config { snapshot_after_bytes: Some(10 * ENTRY_BYTES), tuning, ..manual() };
+    let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_bytes: Some(10 * ENTRY_BYTES),
+        tuning,
+        ..manual()
+    };
     let mut cluster = with_commands(3, config, 5, &[]);
     for command in 0..100 {
         cluster.write(1, command);
@@ -581,4 +591,9 @@ fn log_held_for_a_peer_within_the_limit_does_not_exceed_it() {
     cluster.build_snapshot(1);
     let metrics = cluster.metrics(1);
     assert_eq!(metrics.snapshot.index - metrics.purged.index, 5);
+}
+
+fn holding(mut config: Config, bytes_max: u64) -> ValidConfig {
+    config.tuning.log_hold_bytes_max = Some(bytes_max);
+    config.validate().unwrap()
 }

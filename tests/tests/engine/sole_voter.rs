@@ -1,7 +1,8 @@
 //! A sole voter's start without the start wait: it leads at once, unless it may owe a lease promise.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{AppendResult, Body, ClusterId, Config, MembershipChange, Message, VoteKind};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
+use openconsensus::{ClusterId, Config, MembershipChange, Message};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
 use crate::identity::{add, initialize, place_store};
@@ -120,7 +121,7 @@ fn sole_voter_keeps_its_promise_to_the_leader_that_has_removed_itself() {
 #[test]
 fn sole_voter_keeps_its_promise_from_an_earlier_term() {
     let mut cluster = left_alone(false);
-    let late = Body::VoteResponse { kind: VoteKind::Pre, campaign: 7, granted: false };
+    let late = Body::VoteResponse { kind: VoteKind::Pre, campaign: 7, granted: false, clock: None };
     cluster.receive(2, 3, Message::new(9, late));
     restart(&mut cluster, 2);
     cluster.run(PROMISE_MS - 1);

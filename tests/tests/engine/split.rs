@@ -1,6 +1,7 @@
 //! Groups created by a split, which start with a designated leader.
 
-use openconsensus::{Body, Config, RoleName};
+use openconsensus::wire::Body;
+use openconsensus::{Config, RoleName};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Outcome, split_off};
 
 /// Three nodes that have never run. Node 1 is the designated leader.

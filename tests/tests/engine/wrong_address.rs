@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use openconsensus::engine::{Input, Reply, RequestId};
-use openconsensus::{Body, ClusterId, JoinError, LogId, MembershipChange, Standing, Tuning};
+use openconsensus::wire::Body;
+use openconsensus::{ClusterId, JoinError, LogId, MembershipChange, Standing, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Test, What, nodes, sized_command};
 
 use crate::identity::{initialize, join_error, place_store};

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openconsensus::{AnyError, Body, BoxFuture, Message, NetworkError, Schema};
+use openconsensus::wire::Body;
+use openconsensus::{AnyError, BoxFuture, Message, NetworkError, Schema};
 use openconsensus_tests::sim_runtime::{SimRuntime, fleet};
 
 use super::builds::{Build, Wire};

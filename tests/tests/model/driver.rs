@@ -6,9 +6,9 @@ use std::time::Duration;
 use openconsensus::engine::{
     Effects, Engine, Input, LogWrite, Recovered, Reply, RequestId, SnapshotEffect, SnapshotId,
 };
-use openconsensus::{Body, Config, Entries, Entry, InstallSnapshot, Message, Payload, RoleName, Term};
+use openconsensus::wire::Body;
+use openconsensus::{Config, Entries, Entry, InstallSnapshot, Message, Payload, RoleName, Term};
 use openconsensus_tests::engines::Test;
-use openconsensus_tests::signal;
 
 use crate::check::Before;
 use crate::envelope::{Envelope, Packet};
@@ -57,14 +57,16 @@ impl System {
                 if self.fault == Fault::NetworkGarblesCommands {
                     garble(&mut message);
                 }
-                if self.fault == Fault::LeaderIgnoresPriorities {
-                    signal::unmark_claim(&mut message.body);
+                if self.fault == Fault::LeaderIgnoresPriorities
+                    && let Body::LeadershipClaim { is_by_priority: true } = message.body
+                {
+                    message.body = Body::TransferRequest { transfer: 1, target: Some(self.engine_id(from)) };
                 }
                 self.weaken_identity_guard(state, to, &mut message);
                 // The model drops health reports, but a witness waits for one. So each acknowledgement brings a healthy one along.
                 let is_response = matches!(message.body, Body::AppendResponse { .. });
                 if self.witness == Some(to) && is_response && !state.is_healed {
-                    let body = signal::healthy_report();
+                    let body = healthy_report();
                     self.step(
                         state,
                         to,
@@ -185,7 +187,7 @@ impl System {
         let disk = Arc::make_mut(&mut node.disk);
         let recovered =
             recover(self.engine_id(id), node.starts, disk, &node.machine, node.snapshot.as_deref());
-        let recovered = Recovered { is_watched: self.may_quiesce, ..recovered };
+        let recovered = Recovered { is_on_host: self.may_quiesce, ..recovered };
         match Engine::new(config, recovered, node.now) {
             Ok(engine) => {
                 node.engine = engine;
@@ -432,4 +434,11 @@ fn torn_write(write: &LogWrite<Test>, mut parts: usize) -> LogWrite<Test> {
         torn.commit = 0;
     }
     torn
+}
+
+/// The report of a healthy node that has applied nothing.
+fn healthy_report() -> Body<Test> {
+    let mut report = openconsensus::wire::HealthReport::default();
+    report.health.applied = Some(0);
+    Body::Health(Box::new(report))
 }

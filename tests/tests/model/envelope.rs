@@ -4,8 +4,10 @@ use std::fmt;
 use std::hash::Hasher;
 use std::sync::Arc;
 
-use openconsensus::engine::{Fingerprint, SnapshotId};
-use openconsensus::{AppendResult, Body, InstallSnapshot, InstallSnapshotResponse, Message, Term};
+use openconsensus::engine::SnapshotId;
+use openconsensus::unstable::Fingerprint;
+use openconsensus::wire::{AppendResult, Body};
+use openconsensus::{InstallSnapshot, InstallSnapshotResponse, Message, Term};
 use openconsensus_tests::engines::{Image, Test};
 
 use crate::node::{Folded, HORIZON, Permutation, hash_image, start};

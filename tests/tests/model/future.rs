@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use openconsensus::ValidConfig;
 use openconsensus::engine::Input;
+use openconsensus::engine::ValidConfig;
+use openconsensus::wire::Body;
 use openconsensus_tests::engines::{Host, Test};
 
 use crate::state::State;
@@ -111,10 +112,11 @@ impl<'a> Future<'a> {
         }
         let (others, inputs) = host.tick(now);
         inputs.into_iter().for_each(|input| self.step(id, input));
+        let Body::Host(heartbeat) = self.hosts[id as usize - 1].0.beat().body else { unreachable!() };
         for other in others {
             let (host, loss) = &mut self.hosts[other as usize - 1];
             if *loss != Some(Loss::Host) {
-                let inputs = host.hear(self.state.node(other).now, id, id);
+                let inputs = host.hear(self.state.node(other).now, id, &heartbeat);
                 inputs.into_iter().for_each(|input| self.step(other, input));
             }
         }

@@ -1,7 +1,8 @@
 //! Adding a node that already has entries: the initial states, the rules, and identity guards that are too lax.
 
 use openconsensus::engine::{Input, RequestId};
-use openconsensus::{Body, ChangeMembershipError, ClusterId, JoinError, Message};
+use openconsensus::wire::Body;
+use openconsensus::{ChangeMembershipError, ClusterId, JoinError, Message};
 use openconsensus_tests::engines::Test;
 use stateright::Property;
 

@@ -30,7 +30,7 @@
 //! when the node's timers expire, and when the node receives a vote request "after a long silence". It advances by the
 //! heartbeat interval when a leader sends heartbeats, and that interval is 100,000 times shorter than the next timeout.
 //! So every time is either recent or older than all timeouts, and states record only which. Randomness only sets
-//! election deadlines; since all timers expire together, it is omitted. See `openconsensus::engine::Fingerprint`.
+//! election deadlines; since all timers expire together, it is omitted. See `openconsensus::unstable::Fingerprint`.
 //!
 //! **Network.** The messages in flight are a set, so equal messages count as one. They are delivered in any order. A
 //! lost message is one that is never delivered, so loss is an action only for snapshots, whose sender is notified. A

@@ -5,10 +5,9 @@ use std::hash::Hasher;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use openconsensus::engine::{Engine, Fingerprint, LogWrite, Recovered, RequestId, SnapshotId, WriteId};
-use openconsensus::{
-    AppliedState, ApplyBatch, Entries, HardState, InstallSnapshot, LogId, SnapshotMeta, ValidConfig,
-};
+use openconsensus::engine::{Engine, LogWrite, Recovered, RequestId, SnapshotId, ValidConfig, WriteId};
+use openconsensus::unstable::Fingerprint;
+use openconsensus::{AppliedState, ApplyBatch, Entries, HardState, InstallSnapshot, LogId, SnapshotMeta};
 use openconsensus_tests::engines::{Disk, Image, Test};
 
 /// Longer than any timeout of a model.
@@ -138,7 +137,7 @@ impl Node {
         machine: Image,
     ) -> Self {
         let machine = Arc::new(machine);
-        let recovered = Recovered { is_watched: may_quiesce, ..recover(id, 0, &mut disk, &machine, None) };
+        let recovered = Recovered { is_on_host: may_quiesce, ..recover(id, 0, &mut disk, &machine, None) };
         let mut engine =
             Engine::new(config.clone(), recovered, start()).expect("the initial disks are valid");
         // The wait only delays, so the model has more behaviours without it.
@@ -246,9 +245,18 @@ impl Node {
 }
 
 fn hash_hard_state(hard_state: &HardState<Test>, to: &mut Fingerprint<'_, Test>) {
-    let HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } =
-        hard_state;
-    to.value((cluster, promise_ms, contradicted_at, diverged_at));
+    let HardState {
+        term,
+        voted_for,
+        commit,
+        store,
+        cluster,
+        promise_ms,
+        contradicted_at,
+        diverged_at,
+        forfeited_ms,
+    } = hard_state;
+    to.value((cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms));
     to.value((term, commit, store));
     to.node(voted_for);
 }

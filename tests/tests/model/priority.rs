@@ -1,6 +1,7 @@
 //! Election priority: the initial state of its models, and the rule for when a leader may yield.
 
-use openconsensus::{Body, Message};
+use openconsensus::Message;
+use openconsensus::wire::Body;
 use openconsensus_tests::engines::Priorities;
 
 use crate::envelope::{Envelope, Packet};

@@ -12,8 +12,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openconsensus::engine::{Input, RequestId};
-use openconsensus::{Config, Membership, Tuning, ValidConfig};
+use openconsensus::engine::{Input, RequestId, ValidConfig};
+use openconsensus::{Config, Membership, Tuning};
 use openconsensus_tests::engines::{Priorities, Test};
 use openconsensus_tests::panics;
 

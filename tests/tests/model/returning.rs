@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, RequestId};
-use openconsensus::{Body, ClusterId, Membership, MembershipChange, RoleName, Standing};
+use openconsensus::wire::Body;
+use openconsensus::{ClusterId, Membership, MembershipChange, RoleName, Standing};
 use openconsensus_tests::engines::{Test, nodes};
 use stateright::Property;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use openconsensus::engine::Input;
+use openconsensus::engine::{Input, ValidConfig};
 use openconsensus::{
     ClusterId, Config, Entry, HardState, LogId, Membership, MembershipChange, Payload, RoleName, StoreId,
-    Term, Tuning, ValidConfig,
+    Term, Tuning,
 };
 use openconsensus_tests::engines::{Disk, Priorities, Test, log_of, nodes, split_off};
 use stateright::{Model, Property};

@@ -18,8 +18,8 @@ from kubelet import Kubelet
 
 HERE = Path(__file__).resolve().parent
 SERVICE = HERE.parents[2] / "service"
-# The image in the manifest, another with the same program, and one with the program of an earlier release.
-IMAGE, NEXT_IMAGE, RELEASED_IMAGE = "registry.example.com/lease:1", "lease:next", "lease:released"
+# The image in the manifest, and another with the same program.
+IMAGE, NEXT_IMAGE = "registry.example.com/lease:1", "lease:next"
 # The nodes share one busy machine. Frequent snapshots make a new node catch up from one.
 FLAGS = [
     "--election-timeout-ms=1000",
@@ -49,7 +49,7 @@ def address(pod: int) -> str:
 
 class Deployment:
     def __init__(self, api: ControlPlane, namespace: str, directory: Path) -> None:
-        lease, released = Path(os.environ["LEASE"]), Path(os.environ["RELEASED_LEASE"])
+        lease = Path(os.environ["LEASE"])
         self.directory = directory / "operator"
         shutil.copytree(SERVICE / "deploy", self.directory)
         (self.directory / "bin").mkdir()
@@ -59,7 +59,7 @@ class Deployment:
 
         labels = {POD_SECURITY: "restricted"}
         api.call("POST", "/api/v1/namespaces", {"metadata": {"name": namespace, "labels": labels}})
-        images = {IMAGE: lease, NEXT_IMAGE: lease, RELEASED_IMAGE: released}
+        images = {IMAGE: lease, NEXT_IMAGE: lease}
         self.kubelet = Kubelet(api, namespace, directory, images)
         self._env = os.environ | {
             "PATH": f"{HERE / 'bin'}:{self.directory / 'bin'}:{os.environ['PATH']}",

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from control_plane import ControlPlane, eventually
-from deployment import IMAGE, NEXT_IMAGE, RELEASED_IMAGE, SERVICE, Deployment, address, procedure
+from deployment import IMAGE, NEXT_IMAGE, SERVICE, Deployment, address, procedure
 
 # Logs and volumes stay here until the next run.
 OUTPUT = SERVICE.parent / "target/ci/kubernetes"
@@ -297,9 +297,3 @@ class Procedures(unittest.TestCase):
             )
             self.move_from_ordered()
         self.assertEqual(lease.voters(3)[1:], ids[1:])
-
-    def test_released_image_moves_over(self) -> None:
-        self.start_ordered(RELEASED_IMAGE)
-        with self.lease.writes():
-            self.move_from_ordered()
-        self.lease.voters(3)

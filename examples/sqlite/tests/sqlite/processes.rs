@@ -179,59 +179,24 @@ fn each_acknowledged_write_is_applied_once_across_kills() {
     }
 }
 
-/// With two voters, every write needs both releases.
 #[test]
-#[ignore = "needs the program of a release in RELEASED_SQLITE"]
-fn a_cluster_mixed_with_a_release_serves_under_either_leader() {
+#[ignore = "needs the program of 0.1.9 in RELEASED_SQLITE"]
+fn a_full_stop_upgrades_from_a_release() {
     let released = std::env::var("RELEASED_SQLITE").expect("RELEASED_SQLITE");
-    for old in [0, 1] {
-        let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
-        let dirs = [(); 2].map(|()| TempDir::new().unwrap());
-        let start = |at: usize| {
-            let mut current = command(at + 1, &addresses[at], dirs[at].path());
-            if at == old { run(Command::new(&released).args(current.get_args())) } else { run(&mut current) }
-        };
-        let mut nodes = [0, 1].map(start);
-        assert_eq!(call(&mut nodes[0], &format!("init {}", addresses.join(" "))), "initialized");
-        for version in 1..=24 {
-            // A large value takes several calls.
-            let value = format!("v{version}").repeat(if version % 5 == 0 { 700_000 } else { 1 });
-            let (writer, reader) = (version % 2, 1 - version % 2);
-            assert_eq!(call(&mut nodes[writer], &format!("put key {value}")), format!("version {version}"));
-            assert!(get(&mut nodes[reader]) == format!("{value}, version {version}"));
-            if version % 11 == 0 {
-                nodes[writer].kill().unwrap();
-                nodes[writer] = start(writer);
-            }
-        }
-    }
-}
+    let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
+    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+    let current = |at: usize| command(at + 1, &addresses[at], dirs[at].path());
+    let mut nodes = [0, 1].map(|at| run(Command::new(&released).args(current(at).get_args())));
+    assert_eq!(call(&mut nodes[0], &format!("init {}", addresses.join(" "))), "initialized");
+    (1..=200).for_each(|version| nodes[0].write_line(&format!("put key v{version}")).unwrap());
+    (1..=20).for_each(|version| assert_eq!(response(&mut nodes[0]), format!("version {version}")));
+    nodes.iter_mut().for_each(|node| node.kill().unwrap());
 
-/// A new node has pages of 4096 bytes.
-#[test]
-#[ignore = "needs the program of 0.1.6 or later in RELEASED_SQLITE"]
-fn snapshots_travel_to_and_from_a_release() {
-    let released = std::env::var("RELEASED_SQLITE").expect("RELEASED_SQLITE");
-    for (old, page_bytes) in [(0, 1024), (0, 4096), (1, 1024), (1, 4096)] {
-        let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
-        let dirs = [(); 2].map(|()| TempDir::new().unwrap());
-        let program = |at: usize| {
-            let current = command(at + 1, &addresses[at], dirs[at].path());
-            let mut earlier = Command::new(&released);
-            earlier.args(current.get_args());
-            if at == old { earlier } else { current }
-        };
-        let existing = format!("PRAGMA page_size = {page_bytes}; {EXISTING}");
-        rusqlite::Connection::open(dirs[0].path().join("state.db"))
-            .unwrap()
-            .execute_batch(&existing)
-            .unwrap();
-        assert_eq!(program(0).arg("import").output().unwrap().stdout, b"imported\n");
-        let mut nodes = [0, 1].map(|at| run(&mut program(at)));
-        assert_eq!(call(&mut nodes[0], &format!("add 2 {}", addresses[1])), "node 2 votes");
-        assert_eq!(call(&mut nodes[1], "put key new"), "version 8");
-        assert_eq!(call(&mut nodes[0], "compare"), "equal: true");
-    }
+    let mut nodes = [0, 1].map(|at| run(&mut current(at)));
+    let found = get(&mut nodes[1]);
+    let version = (20..=200).find(|version| found == format!("v{version}, version {version}")).expect(&found);
+    assert_eq!(call(&mut nodes[0], "put key new"), format!("version {}", version + 1));
+    assert_eq!(call(&mut nodes[0], "compare"), "equal: true");
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ impl<C: TypeConfig> Detector<C> {
 
     /// Receives a message from the detector of host `from`, and returns the inputs for the engine.
     pub fn receive(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) -> Vec<Input<C>> {
-        let Some(message) = HostMessage::decode(message) else { return Vec::new() };
+        let Some(message) = HostMessage::of(message) else { return Vec::new() };
         silence_inputs(lock(&self.state.monitor).receive(now, from, message))
     }
 }
@@ -69,8 +69,8 @@ impl<C: TypeConfig> fmt::Debug for Detector<C> {
 
 /// The digests of other buckets are always zero, and would cost a simulator 31 more messages per tick.
 fn concerns_group<C: TypeConfig>(message: &Message<C>) -> bool {
-    let Some(HostMessage::Buckets { first, .. }) = HostMessage::decode(message) else { return true };
-    (first..first + BUCKETS_PER_MESSAGE).contains(&bucket(GROUP))
+    let Some(HostMessage::Buckets { first, .. }) = HostMessage::of(message) else { return true };
+    (first as usize..first as usize + BUCKETS_PER_MESSAGE).contains(&bucket(GROUP))
 }
 
 fn silence_inputs<C: TypeConfig>(silent: Vec<Silent<C>>) -> Vec<Input<C>> {

@@ -1,11 +1,10 @@
 //! The context of a node that runs on a host.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use crate::driver::state::log_hold::HostHold;
-use crate::message::{Between, Message};
+use crate::message::{Body, Message, Route};
 use crate::sync::lock;
 use crate::types::{GroupId, Recipient, TypeConfig};
 
@@ -20,8 +19,6 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
     /// The log that the groups hold for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<HostHold>,
-    /// Whether a node has logged that the snapshot triggers lack a policy.
-    pub(crate) has_warned_of_policy: AtomicBool,
 }
 
 /// A hosted node's id and group, and the state of its host.
@@ -38,7 +35,6 @@ impl<C: TypeConfig> HostState<C> {
             watchers: Watchers::default(),
             stalled: Mutex::default(),
             held_log_bytes: Arc::default(),
-            has_warned_of_policy: AtomicBool::new(false),
         })
     }
 
@@ -55,10 +51,12 @@ impl<C: TypeConfig> HostState<C> {
 impl<C: TypeConfig> HostContext<C> {
     /// Adds the route to an outgoing message.
     pub(crate) fn address(&self, to: C::NodeId, message: &mut Message<C>) {
-        message.between = Some(Between { from: self.id, to });
+        message.route = Some(Route { from: self.id, to });
         message.recipient = self.recipient(message.recipient);
-        if message.is_handshake() {
-            message.tag_deployment(lock(&self.host_state.monitor).identity.deployment);
+        if let Body::IdentityRequest { deployment, .. } | Body::IdentityResponse { deployment, .. } =
+            &mut message.body
+        {
+            *deployment = lock(&self.host_state.monitor).identity.deployment;
         }
     }
 

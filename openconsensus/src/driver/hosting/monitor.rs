@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
+use crate::health::HealthFault;
 use crate::message::Message;
 use crate::message::host::HostMessage;
 use crate::types::{DeploymentId, GroupId, HostIdentity, StoreId, TypeConfig};
@@ -22,9 +23,6 @@ use peer::{Foreign, Peer};
 const GROUPS_PER_TICK: usize = 512;
 /// Beyond this many peers, the host forgets those that share no group with it, starting with the one that has been silent longest.
 const PEERS_MAX: usize = 4096;
-/// A rejected sender that ignores this many heartbeat requests is a different process, which speaks protocol version 0,
-/// and is admitted.
-const IGNORED_REQUESTS_MAX: u32 = 20;
 /// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats
 /// the report while the failure lasts.
 pub(in crate::driver) const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
@@ -63,6 +61,8 @@ pub(crate) struct Actions<C: TypeConfig> {
 pub(crate) struct Monitor<C: TypeConfig> {
     id: C::NodeId,
     pub(crate) identity: HostIdentity,
+    /// What its heartbeats report.
+    pub(crate) fault: Option<HealthFault>,
     /// The minimum election timeout.
     timeout: Duration,
     ticked_at: Instant,
@@ -71,7 +71,7 @@ pub(crate) struct Monitor<C: TypeConfig> {
 
 impl<C: TypeConfig> Monitor<C> {
     pub(crate) fn new(id: C::NodeId, identity: HostIdentity, timeout: Duration, now: Instant) -> Self {
-        Self { id, identity, timeout, ticked_at: now, peers: BTreeMap::new() }
+        Self { id, identity, fault: None, timeout, ticked_at: now, peers: BTreeMap::new() }
     }
 
     fn peer(&mut self, host: C::NodeId) -> &mut Peer<C> {
@@ -133,13 +133,14 @@ impl<C: TypeConfig> Monitor<C> {
         match message {
             HostMessage::Buckets { incarnation, first, digests } => {
                 if peer.identity().is_some_and(|identity| identity.incarnation == incarnation) {
-                    peer.quiesced.compare_buckets(now, first, &digests);
+                    peer.quiesced.compare_buckets(now, first as usize, &digests);
                 }
             }
-            HostMessage::Heartbeat { identity, digest, wants_response } => {
+            HostMessage::Heartbeat { identity, digest, wants_response, fault } => {
                 let is_foreign = local.conflicts_with(identity.deployment);
                 peer.owes_response |= wants_response && (is_foreign || peer.links == 0);
                 if !is_foreign {
+                    peer.fault = fault;
                     return self.accept(now, from, identity, digest);
                 }
                 self.reject(now, from, identity);
@@ -153,14 +154,14 @@ impl<C: TypeConfig> Monitor<C> {
         now: Instant,
         from: C::NodeId,
         identity: HostIdentity,
-        digest: Option<u64>,
+        digest: u64,
     ) -> Vec<Silent<C>> {
         let (host, timeout) = (self.id, self.timeout);
         let peer = self.peer(from);
         let previous = peer.identity();
         let has_restarted = previous.is_some_and(|previous| previous.incarnation != identity.incarnation);
         let silent = if has_restarted { peer.suspect(now, timeout, from) } else { Vec::new() };
-        peer.sends_heartbeats = digest.is_some();
+        peer.sends_heartbeats = true;
         peer.heartbeat = Some((identity, now));
         peer.mark_alive(now, timeout);
         peer.foreign.take_if(|foreign| foreign.heard_at + timeout <= now);
@@ -170,9 +171,7 @@ impl<C: TypeConfig> Monitor<C> {
         if previous.is_none_or(|previous| previous.store != identity.store) {
             report_wipe(host, from, peer);
         }
-        if let Some(digest) = digest {
-            peer.quiesced.compare_total(now, digest);
-        }
+        peer.quiesced.compare_total(now, digest);
         silent
     }
 
@@ -181,7 +180,7 @@ impl<C: TypeConfig> Monitor<C> {
         let peer = self.peer(from);
         // This process may have been accepted earlier, while one of the hosts had no deployment id.
         peer.heartbeat.take_if(|(accepted, _)| accepted.incarnation == identity.incarnation);
-        if peer.foreign.replace(Foreign { deployment, heard_at: now, requests: 0 }).is_none() {
+        if peer.foreign.replace(Foreign { deployment, heard_at: now }).is_none() {
             tracing::error!(
                 name: "raft.host.rejected", %host, %from, %local, other = %deployment,
                 "rejected a host of another deployment: check its addresses and data directory"
@@ -190,7 +189,7 @@ impl<C: TypeConfig> Monitor<C> {
     }
 
     /// Whether to deliver the group traffic of host `from`. A foreign host cannot lock out a live peer with the same id; cluster ids
-    /// and deployment tags then separate their messages.
+    /// and the deployment in invitations then separate their messages.
     pub(crate) fn admits(&mut self, from: C::NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return true };
         if peer.is_alive(self.ticked_at, self.timeout) {
@@ -205,14 +204,14 @@ impl<C: TypeConfig> Monitor<C> {
 
     /// Logs an invitation from another deployment, and responds with a heartbeat so that its sender logs the conflict
     /// too.
-    pub(crate) fn reject_invitation(&mut self, from: C::NodeId) {
+    pub(crate) fn reject_invitation(&mut self, from: C::NodeId, other: DeploymentId) {
         let (host, local) = (self.id, self.identity.deployment);
         let peer = self.peer(from);
         peer.has_rejected = true;
-        // The sender may have no route for a heartbeat of its own, and its tag does not reveal its deployment id.
+        // The sender may have no route for a heartbeat of its own.
         if !std::mem::replace(&mut peer.has_reported_invitation, true) {
             tracing::error!(
-                name: "raft.host.rejected", %host, %from, %local, other = "unknown",
+                name: "raft.host.rejected", %host, %from, %local, %other,
                 "rejected an invitation of another deployment: check the sender's addresses"
             );
         }
@@ -234,7 +233,7 @@ impl<C: TypeConfig> Monitor<C> {
 
     /// Call once per heartbeat interval.
     pub(crate) fn tick(&mut self, now: Instant) -> Actions<C> {
-        let (identity, timeout) = (self.identity, self.timeout);
+        let (identity, timeout, fault) = (self.identity, self.timeout, self.fault);
         // After a pause of this process, heartbeats that waited in its sockets appear fresh, although its groups may
         // have elected new leaders.
         let was_paused = std::mem::replace(&mut self.ticked_at, now) + timeout <= now;
@@ -250,12 +249,13 @@ impl<C: TypeConfig> Monitor<C> {
                 actions.up.extend(peer.unpark(GROUPS_PER_TICK).map(|group| (group, host)));
             }
 
-            let digest = Some(peer.quiesced.total());
-            let heartbeat =
-                |wants_response| HostMessage::Heartbeat { identity, digest, wants_response }.encode();
+            let digest = peer.quiesced.total();
+            let heartbeat = |wants_response| {
+                HostMessage::Heartbeat { identity, digest, wants_response, fault }.into_message()
+            };
             if 0 < peer.links {
                 let mut messages = vec![heartbeat(true)];
-                messages.extend(peer.quiesced.messages(identity.incarnation).map(HostMessage::encode));
+                messages.extend(peer.quiesced.messages(identity.incarnation).map(HostMessage::into_message));
                 // A host that has moved is still reachable over the connection that it has opened.
                 if now < peer.unreachable_until && peer.is_alive(now, timeout) {
                     actions.send.push(Outgoing { host, address: None, messages: messages.clone() });
@@ -266,10 +266,6 @@ impl<C: TypeConfig> Monitor<C> {
             if std::mem::take(&mut peer.owes_response) || has_rejected {
                 actions.send.push(Outgoing { host, address: None, messages: vec![heartbeat(has_rejected)] });
             }
-            peer.foreign.take_if(|foreign| {
-                foreign.requests += u32::from(has_rejected);
-                IGNORED_REQUESTS_MAX < foreign.requests
-            });
         }
         actions
     }
@@ -286,6 +282,7 @@ impl<C: TypeConfig> Monitor<C> {
         let view = |peer: &Peer<C>| PeerHost {
             identity: peer.identity(),
             is_alive: peer.is_alive(now, self.timeout),
+            fault: peer.fault,
             lost_store: peer.lost_store(),
             rejected: peer.foreign.as_ref().map(|foreign| foreign.deployment),
         };

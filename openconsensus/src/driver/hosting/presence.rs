@@ -46,7 +46,7 @@ impl<C: TypeConfig> Presence<C> {
     /// Call before the first step of a visit.
     pub(crate) fn before_visit(&mut self, now: Instant, engine: &mut Engine<C>) {
         if let Some(at) = self.leader.as_ref().and_then(|leader| leader.changed(&mut self.reported)) {
-            engine.step(now, Input::LeaderLives { at: at.min(now) });
+            engine.step(now, Input::LeaderHostHeartbeat { at: at.min(now) });
         }
     }
 

@@ -90,7 +90,7 @@ where
         memberships,
         applied,
         snapshot,
-        is_watched: false,
+        is_on_host: false,
     };
     Ok((recovered, snapshot_bytes, reader))
 }

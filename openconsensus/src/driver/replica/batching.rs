@@ -50,7 +50,7 @@ impl<C: TypeConfig> Replica<C> {
     fn window(&self) -> Duration {
         let config = self.engine.config();
         let default = if self.hosted.is_some() { HOSTED_WINDOW_MS } else { WINDOW_MS };
-        let ms = config.options().follower_batching_ms.unwrap_or(default);
+        let ms = config.tuning.follower_batching_ms.unwrap_or(default);
         let ms_max = (config.heartbeat_interval_ms() / 2).min(config.tuning.write_stall_timeout_ms / 4);
         Duration::from_millis(ms.min(ms_max))
     }

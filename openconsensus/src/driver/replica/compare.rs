@@ -75,9 +75,8 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// `body` is either a [`Compare`] message or a poll.
     fn on_compare_body(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
-        let Body::Compare(message) = body else { return self.on_poll(now, from) };
+        let Body::Compare(message) = body else { return };
         let latest = self.comparisons().number;
         match *message {
             Compare::Status { number, schema, status } => {
@@ -105,9 +104,10 @@ impl<C: TypeConfig> Replica<C> {
                 self.send_status(now, from);
             }
             // A duplicate or overtaken message still shows that the leader is waiting.
-            Compare::Request { .. } | Compare::Verdict { .. } | Compare::NoMajority { .. } => {
-                self.on_poll(now, from)
-            }
+            Compare::Poll
+            | Compare::Request { .. }
+            | Compare::Verdict { .. }
+            | Compare::NoMajority { .. } => self.on_poll(now, from),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
 use crate::load::Overload;
-use crate::message::{Body, Message, Rest};
+use crate::message::{Body, Message, Quiesce};
 use crate::monitoring::metrics::record;
 use crate::sync::{Reasons, lock};
 use crate::types::TypeConfig;
@@ -80,12 +80,18 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     fn receive(&mut self, round: &mut Round<C>, from: C::NodeId, message: Message<C>) {
         let now = round.now;
-        // A follower reports a wrong clock along with its response.
-        let is_heartbeat = matches!(message.body, Body::Heartbeat { .. } | Body::Rest(Rest::Offered { .. }));
-        if matches!(message.body, Body::WriteRequest { .. }) || is_heartbeat || self.engine.is_clock_ahead() {
+        // A command gets a timestamp, and these responses carry the clock.
+        if matches!(
+            message.body,
+            Body::WriteRequest { .. }
+                | Body::Heartbeat { .. }
+                | Body::Quiesce(Quiesce::Request { .. })
+                | Body::VoteRequest { .. }
+                | Body::IdentityRequest { .. }
+        ) {
             self.read_wall_clock(round);
         }
-        if message.body.is_comparison() {
+        if matches!(message.body, Body::Compare(_)) {
             self.on_compare_message(now, from, message);
         } else {
             self.batching.on_receive(now, &message.body);

@@ -13,7 +13,7 @@ use super::Replica;
 impl<C: TypeConfig> Replica<C> {
     #[inline(never)]
     pub(super) fn write_limit(&self, now: Instant) -> Limit {
-        if self.engine.config().options().lacks_load_control {
+        if !self.engine.config().tuning.load_control {
             return Limit::NONE;
         }
         // Forwarded writes reach this log only later.

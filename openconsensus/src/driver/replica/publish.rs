@@ -103,7 +103,7 @@ impl<C: TypeConfig> Replica<C> {
         queues.admitted_bytes = shared.writes.in_flight();
         queues.writers_waiting = shared.writes.blocked_commands();
         queues.received_bytes = shared.received.bytes();
-        (queues.reads_under_way, queues.requests_under_way) = self.requests.pending_counts();
+        (queues.pending_reads, queues.pending_requests) = self.requests.pending_counts();
 
         let before = std::mem::replace(&mut publisher.summary, Summary::of(engine, metrics.standing));
         publisher.settled = engine

@@ -96,8 +96,8 @@ impl<C: TypeConfig> Incoming<C> {
         let replaced = {
             let mut state = lock(&self.state);
             state.last_contact = now;
-            let is_next = !part.is_question && part.start == state.bytes;
-            if part.is_question || is_next {
+            let is_next = !part.is_offset_probe && part.start == state.bytes;
+            if part.is_offset_probe || is_next {
                 (state.data, state.replaced) = (None, None);
             }
             if !is_next {
@@ -279,7 +279,8 @@ mod tests {
             data: SnapshotStream,
         ) -> impl Future<Output = Option<u64>> + Unpin + use<> {
             let (incoming, now) = (self.incoming.clone(), AsyncRuntime::now(&self.runtime));
-            let part = SnapshotPart { transfer: 7, start: start.unwrap_or(0), is_question: start.is_none() };
+            let part =
+                SnapshotPart { transfer: 7, start: start.unwrap_or(0), is_offset_probe: start.is_none() };
             Box::pin(async move { Some(incoming.receive(now, part, data).await?.bytes) })
         }
     }

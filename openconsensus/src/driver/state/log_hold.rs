@@ -51,7 +51,7 @@ impl LogHold {
             spare: host.spare.load(Ordering::Relaxed),
         });
         let total = match &self.free_space {
-            Some(free) if config.options().log_hold_bytes_max.is_none() => {
+            Some(free) if config.tuning.log_hold_bytes_max.is_none() => {
                 let bytes = free.bytes().saturating_add(all.required + all.spare) / SPACE_DIVISOR;
                 Held { required: bytes, spare: bytes }
             }
@@ -77,7 +77,7 @@ impl Drop for LogHold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, NodeOptions, Tuning};
+    use crate::config::{Config, Tuning};
 
     fn required(required: u64) -> Held {
         Held { required, spare: 0 }
@@ -87,8 +87,13 @@ mod tests {
         Held { required: bytes, spare: bytes }
     }
 
+    fn holding(bytes: u64) -> ValidConfig {
+        let tuning = Tuning { log_hold_bytes_max: Some(bytes), ..Tuning::default() };
+        Config { tuning, ..Config::default() }.validate().unwrap()
+    }
+
     fn nodes_of_a_host() -> (ValidConfig, Arc<HostHold>, Vec<LogHold>) {
-        let config = ValidConfig::default().with_options(NodeOptions::default().log_hold_bytes_max(1000));
+        let config = holding(1000);
         let host = Arc::new(HostHold::default());
         (config, host.clone(), (0..9).map(|_| LogHold::new(Some(host.clone()), None)).collect())
     }
@@ -103,8 +108,7 @@ mod tests {
         assert_eq!(hold.limits(&config), both(1000), "the held log does not lower its own limit");
         free.set(200);
         assert_eq!(hold.limits(&config), both(300));
-        let config = config.with_options(NodeOptions::default().log_hold_bytes_max(5000));
-        assert_eq!(hold.limits(&config), both(5000));
+        assert_eq!(hold.limits(&holding(5000)), both(5000));
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) watch: Arc<Latest<Published<C>>>,
     /// The verdict of the latest replica comparison that had one for this node.
     pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
+    #[cfg(feature = "metrics")]
+    pub(crate) exported: Arc<crate::export::Exported>,
     /// A comparison has found the state to differ, so the node serves no reads.
     pub(crate) is_state_suspect: AtomicBool,
     pub(crate) leadership: Arc<Latest<Leadership>>,
@@ -147,6 +149,8 @@ impl<C: TypeConfig> Shared<C> {
             config: RwLock::new(config),
             watch,
             has_diverged: Arc::default(),
+            #[cfg(feature = "metrics")]
+            exported: Arc::default(),
             is_state_suspect: AtomicBool::new(false),
             leadership: Latest::new(Leadership::default()),
             clock,
@@ -195,7 +199,10 @@ impl<C: TypeConfig> Shared<C> {
             self.signal.raise(Reasons::STATUS);
             match reason {
                 Fatal::Stopped => tracing::info!(name: "raft.stopped", node = %self.id, "node stopped"),
-                Fatal::LogStorage(_) | Fatal::StateMachine(_) | Fatal::Panicked(_) => {
+                Fatal::LogStorage(_)
+                | Fatal::StateMachine(_)
+                | Fatal::Panicked(_)
+                | Fatal::HistoryConflict(_) => {
                     tracing::error!(name: "raft.fatal", node = %self.id, %reason, "node stopped after a fatal error");
                 }
             }

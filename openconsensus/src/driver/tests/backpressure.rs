@@ -5,7 +5,7 @@ use futures::{Stream, StreamExt};
 use super::*;
 use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::entries::Entries;
-use crate::message::WriteAnswer;
+use crate::message::WriteResult;
 use crate::monitoring::leadership::LeadershipEvent;
 
 /// The bytes that each command of these tests counts against the limit.
@@ -180,7 +180,11 @@ fn entries_of_earlier_term_count_as_uncommitted() {
     let mut writes = node.pending_writes(3);
     let term = node.metrics().term;
     // In the new term, the writes fail as `Unknown` and their entries stay in the log.
-    node.deliver(3, term + 1, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    node.deliver(
+        3,
+        term + 1,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+    );
     node.runtime.advance(Duration::from_secs(3));
     node.runtime.run();
     for write in &mut writes {
@@ -199,7 +203,7 @@ fn abandoned_calls_do_not_grow_the_backlog() {
     let node = Node::start_with(config, &FakeLog::default(), &FakeStateMachine::default());
     // The worker does not run, so the messages stay in the inbox.
     for round in 1..100 {
-        let heartbeat = Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO };
+        let heartbeat = Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
         drop(node.raft.receive(2, vec![node.message(1, heartbeat)]).now_or_never());
     }
     node.runtime.run();
@@ -221,7 +225,8 @@ fn receive_backpressure_delays_no_heartbeat() {
         }
     };
     // The heartbeat is queued even though its `receive` call waits.
-    let heartbeat = message(Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    let heartbeat =
+        message(Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 });
     drop(node.raft.receive(2, heartbeat).now_or_never());
     node.runtime.run();
     let heartbeat_responses = node.network.with(|state| {
@@ -258,12 +263,12 @@ fn unpolled_reads_block_nothing_and_expire() {
         .collect();
     assert!(node.runtime.run_until(node.raft.read()).unwrap().is_ok());
     drop(unpolled);
-    assert_eq!(node.metrics().queues.reads_under_way, 0);
+    assert_eq!(node.metrics().queues.pending_reads, 0);
     let node = Node::leader_of_three(Config::default());
     assert!(node.runtime.run_until(node.raft.read()).is_none());
-    assert_eq!(node.metrics().queues.reads_under_way, 1);
+    assert_eq!(node.metrics().queues.pending_reads, 1);
     node.runtime.advance(Duration::from_secs(6));
-    assert_eq!(node.metrics().queues.reads_under_way, 0);
+    assert_eq!(node.metrics().queues.pending_reads, 0);
 }
 
 #[test]
@@ -277,10 +282,10 @@ fn cancelled_admin_request_counts_until_engine_replies() {
     let mut transfer = Box::pin(node.raft.transfer_leadership(Some(3)));
     assert!(node.runtime.run_until(transfer.as_mut()).is_none());
     drop((change, transfer));
-    assert_eq!(node.metrics().queues.requests_under_way, 2);
+    assert_eq!(node.metrics().queues.pending_requests, 2);
     node.runtime.advance(Duration::from_millis(200));
     node.runtime.run();
-    assert_eq!(node.metrics().queues.requests_under_way, 1);
+    assert_eq!(node.metrics().queues.pending_requests, 1);
 }
 
 #[test]
@@ -304,7 +309,11 @@ fn leadership_watch_reports_start_and_stop() {
         [Some(LeadershipEvent::Started { term, ready_at }), Some(LeadershipEvent::Ready { term })]
     );
     events.clear();
-    node.deliver(3, term + 1, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    node.deliver(
+        3,
+        term + 1,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+    );
     collect(&mut events);
     assert_eq!(events, [Some(LeadershipEvent::Stopped { term })]);
     events.clear();
@@ -333,7 +342,11 @@ fn log_error_reports_end_of_leadership() {
 fn forwarded_write_times_out() {
     let node = Node::leader_of_three(Config::default());
     let term = node.metrics().term + 1;
-    node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    node.deliver(
+        2,
+        term,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+    );
     let mut write = Box::pin(node.raft.write(5));
     assert_eq!(node.runtime.run_until(write.as_mut()), None);
     let first = LogId::new(term, 9);
@@ -342,7 +355,11 @@ fn forwarded_write_times_out() {
         // The leader stays healthy throughout.
         assert_eq!(node.runtime.run_until(write.as_mut()), None);
         node.runtime.advance(Duration::from_millis(500));
-        node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+        node.deliver(
+            2,
+            term,
+            Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        );
     }
     assert_eq!(node.runtime.run_until(write), Some(Err(WriteError::Unknown { log_id: first })));
 }
@@ -372,5 +389,5 @@ fn report_appended(node: &Node, first: LogId) {
         })
     });
     let Some((2, number)) = number else { panic!("{number:?}") };
-    node.deliver(2, first.term, Body::WriteResponse { number, answer: WriteAnswer::Appended { first } });
+    node.deliver(2, first.term, Body::WriteResponse { number, answer: WriteResult::Appended { first } });
 }

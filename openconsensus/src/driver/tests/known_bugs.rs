@@ -14,7 +14,11 @@ impl Node {
 
     /// Delivers a heartbeat from node 2 as the leader of `term`.
     pub(super) fn deliver_heartbeat(&self, term: u64) {
-        self.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+        self.deliver(
+            2,
+            term,
+            Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        );
     }
 
     /// Delivers an append from node 2 as the leader of `term`.
@@ -245,7 +249,11 @@ fn every_outcome_releases_in_flight_bytes() {
             });
             request.expect("a vote request was sent")
         });
-        node.deliver(2, node.metrics().term, Body::VoteResponse { kind, campaign, granted: true });
+        node.deliver(
+            2,
+            node.metrics().term,
+            Body::VoteResponse { kind, campaign, granted: true, clock: None },
+        );
         node.ack(node.metrics().last.index);
         let mut write = node.pending_writes(1).remove(0);
         node.ack(node.metrics().last.index);
@@ -340,8 +348,10 @@ fn no_log_writes_after_shutdown() {
     let term = node.metrics().term;
     node.runtime.run_until(node.raft.shutdown()).expect("all tasks have ended");
     let calls = node.log.calls();
-    let message =
-        node.message(term + 5, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    let message = node.message(
+        term + 5,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+    );
     let received = node.runtime.run_until(node.raft.receive(2, vec![message])).expect("the call completes");
     assert_eq!(received, Err(Fatal::Stopped));
     node.runtime.advance(Duration::from_secs(60));
@@ -362,8 +372,10 @@ fn write_racing_with_higher_term_keeps_its_term() {
     // Both are queued before the worker runs.
     let mut write: PendingWrite<'_> = Box::pin(node.raft.write(7));
     assert!(write.as_mut().now_or_never().is_none());
-    let message =
-        node.message(term + 1, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO });
+    let message = node.message(
+        term + 1,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+    );
     let received = node.raft.receive(2, vec![message]).now_or_never().expect("the backlog has capacity");
     assert_eq!(received, Ok(()));
     node.runtime.run();
@@ -510,7 +522,12 @@ fn unacknowledged_snapshot_transfer_is_restarted() {
             node.deliver(
                 3,
                 term,
-                Body::HeartbeatResponse { round: latest_round(), promise_ms: 0, election_timeout_ms: 0 },
+                Body::HeartbeatResponse {
+                    round: latest_round(),
+                    promise_ms: 0,
+                    election_timeout_ms: 0,
+                    wall: None,
+                },
             );
             node.deliver(3, term, conflict.clone());
             let current = node.metrics().peers[&3].progress;

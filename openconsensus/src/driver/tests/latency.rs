@@ -98,7 +98,11 @@ fn read_latency_includes_confirmation() {
     }
     node.advance_ms(6);
     for round in 0..10 {
-        node.deliver(2, term, Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 });
+        node.deliver(
+            2,
+            term,
+            Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+        );
     }
     assert!(reads.into_iter().all(|read| node.runtime.run_until(read).unwrap().is_ok()));
     let histograms = node.histograms();

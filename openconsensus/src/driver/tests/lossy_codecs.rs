@@ -8,9 +8,10 @@ use futures::executor::block_on;
 use super::*;
 use crate::driver::recovery::recover::log_error;
 use crate::testing::Plain;
+use crate::unstable::MembershipFields;
 use crate::{
-    CodecError, CommandGuard, EntryCodec, MembershipAt, MembershipChange, MembershipFields, Snapshot,
-    StartError, recover_cluster, restore_cluster,
+    CodecError, CommandGuard, EntryCodec, MembershipAt, MembershipChange, Snapshot, StartError,
+    recover_cluster, restore_cluster,
 };
 
 type Loss = fn(&mut MembershipFields<U64>);
@@ -84,9 +85,17 @@ fn with_newcomers<T>(node: &Node, request: impl Future<Output = T>) -> Option<T>
     let mut request = Box::pin(request);
     node.runtime.run_until(request.as_mut()).or_else(|| {
         for (peer, message) in node.network.with(|state| std::mem::take(&mut state.sent)) {
-            if let Body::IdentityRequest { question } = message.body {
-                let who = Introduction { store: StoreId::new(peer.into()), ..Introduction::default() };
-                node.deliver(peer, 0, Body::IdentityResponse { question, who });
+            if let Body::IdentityRequest { request_id, .. } = message.body {
+                let who = NodeIdentity { store: StoreId::new(peer.into()), ..NodeIdentity::default() };
+                node.deliver(
+                    peer,
+                    0,
+                    Body::IdentityResponse {
+                        request_id: Some(request_id),
+                        who: who.into(),
+                        deployment: Default::default(),
+                    },
+                );
             }
         }
         node.runtime.run_until(request)

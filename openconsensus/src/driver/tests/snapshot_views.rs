@@ -1,6 +1,7 @@
 //! Snapshots of another entry than the one at which they were requested.
 
 use super::*;
+use crate::SnapshotPolicy;
 use crate::storage::AppliedState;
 use crate::types::MembershipAt;
 
@@ -19,8 +20,12 @@ fn flush(node: &Node) -> LogId {
 
 #[test]
 fn snapshot_of_last_flush_keeps_later_entries_and_is_not_rebuilt_at_once() {
-    let node =
-        Node::leader(Config { snapshot_after_entries: Some(20), log_keep_entries: 0, ..Config::default() });
+    let node = Node::leader(Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(20),
+        log_keep_entries: 0,
+        ..Config::default()
+    });
     write(&node, 3);
     for round in 1..=2 {
         let flushed = flush(&node);

@@ -86,7 +86,7 @@ impl RaftNetwork<U64> for Network {
                 return Err(NetworkError::Unreachable(AnyError::error("no route to host")));
             }
             if let Some(LinkFault::Busy) = fault {
-                if !request.part.is_question {
+                if !request.part.is_offset_probe {
                     std::future::pending::<()>().await;
                 }
                 let checksum = Checksum::new().finish();

@@ -1,7 +1,7 @@
 //! Writes that return at their commit.
 
 use crate::driver::fakes::entries;
-use crate::message::WriteAnswer;
+use crate::message::WriteResult;
 
 use super::*;
 
@@ -27,7 +27,11 @@ fn write_returns_before_the_leaders_fsync_and_a_read_waits_for_it() {
     for _ in 0..2 {
         let round =
             node.last_sent(|body| if let Body::Heartbeat { round, .. } = body { Some(*round) } else { None });
-        node.deliver(2, next.term, Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0 });
+        node.deliver(
+            2,
+            next.term,
+            Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+        );
     }
     assert_eq!(node.runtime.run_until(&mut read), None);
     node.log.release();
@@ -58,14 +62,14 @@ fn forwarded_write_returns_only_if_its_own_entry_commits() {
         let node = Node::leader_of_three(Config::default());
         let prev = node.metrics().last;
         let first = LogId::new(5, prev.index + 1);
-        node.deliver(2, 5, Body::Heartbeat { round: 1, commit: prev, matched: prev });
+        node.deliver(2, 5, Body::Heartbeat { round: 1, commit: prev, matched: prev, forfeited_ms: 0 });
         let mut write = Box::pin(node.raft.write_until_committed(7));
         assert_eq!(node.runtime.run_until(&mut write), None);
         let number =
             node.last_sent(
                 |body| if let Body::WriteRequest { number, .. } = body { Some(*number) } else { None },
             );
-        node.deliver(2, 5, Body::WriteResponse { number, answer: WriteAnswer::Appended { first } });
+        node.deliver(2, 5, Body::WriteResponse { number, answer: WriteResult::Appended { first } });
         node.state_machine.with(|state| state.apply_fault = is_own.then_some(Fault::Hangs));
         let entries = entries(term, first.index..first.index + 1);
         node.deliver(2, term, Body::Append { prev, entries, commit: first.index });

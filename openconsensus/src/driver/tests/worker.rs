@@ -135,10 +135,17 @@ fn shutdown_finishes_inline_apply_without_blocking_other_groups() {
 fn each_worker_responds_to_a_batch_with_one_batch_in_order() {
     for workers in [1, 3] {
         let fixture = Fixture::new(workers, true);
-        let request = |question: u64| Message {
-            between: Some(crate::Between { from: 2, to: 1 }),
-            recipient: Recipient { group: question % GROUPS, ..Recipient::default() },
-            ..Message::new(0, Body::IdentityRequest { question })
+        let request = |request_id: u64| Message {
+            route: Some(crate::wire::Route { from: 2, to: 1 }),
+            recipient: Recipient { group: request_id % GROUPS, ..Recipient::default() },
+            ..Message::new(
+                0,
+                Body::IdentityRequest {
+                    request_id,
+                    application_data: Vec::new(),
+                    deployment: Default::default(),
+                },
+            )
         };
         // Enough for the lists of all groups to interleave.
         fixture.host.receive(2, (0..3 * GROUPS).map(request).collect()).now_or_never().unwrap();
@@ -147,7 +154,7 @@ fn each_worker_responds_to_a_batch_with_one_batch_in_order() {
         assert_eq!(batches, workers);
         for group in 0..GROUPS {
             let responded = sent.iter().filter_map(|(_, message)| match message.body {
-                Body::IdentityResponse { question, .. } if message.recipient.group == group => Some(question),
+                Body::IdentityResponse { request_id, .. } if message.recipient.group == group => request_id,
                 _ => None,
             });
             assert_eq!(responded.collect::<Vec<_>>(), [group, group + GROUPS, group + 2 * GROUPS]);
@@ -192,8 +199,18 @@ fn membership_is_published_before_caller_is_woken() {
 fn host_survives_network_panic() {
     let fixture = Fixture::new(1, true);
     fixture.network.with(|state| state.panics = true);
-    let between = Some(crate::Between { from: 2, to: 1 });
-    let request = Message { between, ..Message::new(0, Body::IdentityRequest { question: 1 }) };
+    let route = Some(crate::wire::Route { from: 2, to: 1 });
+    let request = Message {
+        route,
+        ..Message::new(
+            0,
+            Body::IdentityRequest {
+                request_id: 1,
+                application_data: Vec::new(),
+                deployment: Default::default(),
+            },
+        )
+    };
     fixture.host.receive(2, vec![request]).now_or_never().unwrap();
     fixture.runtime.run();
     assert_eq!(fixture.network.with(|state| state.sent.len()), 1);
@@ -208,10 +225,11 @@ fn host_heartbeats_continue_after_a_network_panic() {
     for responses in 1..=2 {
         let heartbeat = HostMessage::Heartbeat {
             identity: fixture.host.identity(),
-            digest: Some(0),
+            digest: 0,
+            fault: None,
             wants_response: true,
         };
-        fixture.finish(fixture.host.receive(2, vec![heartbeat.encode()]));
+        fixture.finish(fixture.host.receive(2, vec![heartbeat.into_message()]));
         fixture.advance_ms(100);
         assert_eq!(fixture.network.with(|state| state.sent.len()), responses);
     }

@@ -121,7 +121,7 @@ impl<C: TypeConfig> Slots<C> {
     /// a leader or candidate.
     #[inline]
     pub(super) fn route(&mut self, message: Message<C>, missed: impl FnOnce(GroupId)) {
-        let Some(route) = message.between else { return };
+        let Some(route) = message.route else { return };
         let found = self.groups.get(&message.recipient.group);
         let Some(&(_, index)) = found.filter(|(id, _)| *id == route.to) else {
             if message.body.is_from_leader_or_candidate() {

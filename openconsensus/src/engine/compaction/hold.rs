@@ -8,9 +8,6 @@ use crate::types::{Index, TypeConfig};
 
 use super::Threshold;
 
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::snapshot::hold";
-
 /// The two parts of the held log in bytes, or their limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
@@ -37,7 +34,7 @@ impl Held {
     /// The limits if the free space is unknown. Any disk must fit the retained log, so as much again counts as spare.
     pub(crate) fn configured(config: &ValidConfig) -> Self {
         let required = config.log_hold_bytes_max();
-        let spare = config.options().log_hold_bytes_max.unwrap_or(config.tuning.log_keep_bytes.min(required));
+        let spare = config.tuning.log_hold_bytes_max.unwrap_or(config.tuning.log_keep_bytes.min(required));
         Self { required, spare }
     }
 }
@@ -128,7 +125,7 @@ impl<C: TypeConfig> Engine<C> {
         self.compaction.hold.has_logged_pause &= 0 < bytes;
         if limit < bytes && !std::mem::replace(&mut self.compaction.hold.has_logged_pause, true) {
             tracing::warn!(
-                name: "raft.log.paused", target: TARGET, %node, bytes, limit,
+                name: "raft.log.paused", %node, bytes, limit,
                 "the unapplied log exceeds log_hold_bytes_max; accepting no entries until the state machine catches up"
             );
         }

@@ -1,15 +1,15 @@
 //! Which entries other members still need. A node holds them, within the [limits](super::hold), to spare those
 //! members a snapshot.
 //!
-//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader sends the
-//! voters its health report, with the part of its log that it keeps, and they keep that part too. For example,
+//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader reports to the
+//! voters which part of its log it keeps, and they keep that part too. For example,
 //! node 3 stops at entry 500, and leader 1 reports "after 500". Node 2 then purges no further, and can catch
 //! node 3 up when node 1 restarts in turn.
 //!
 //! A new leader cannot tell a member that has just stopped from one that needs a snapshot anyway. So a leader that has
 //! given a member up keeps repeating its withdrawal, and its successor then starts no new allowance.
 //!
-//! A report expires, because its withdrawal may be lost, and a leader of an earlier release sends none.
+//! A report expires, because its withdrawal may be lost.
 
 use std::time::Instant;
 
@@ -17,7 +17,6 @@ use crate::engine::protocol::boundary::Notice;
 use crate::engine::protocol::progress::{Progress, ProgressState};
 use crate::engine::{Engine, millis};
 use crate::health::HealthFault;
-use crate::message::signal::Report;
 use crate::types::{Index, TypeConfig};
 
 /// A report lasts for this many election timeouts.
@@ -86,10 +85,15 @@ impl<C: TypeConfig> Engine<C> {
         needed.assumed_end = needed.after.or((needed.withdrawn_until <= now).then_some(unreported));
     }
 
-    /// Handles a report of the leader. One that keeps no applied entry withdraws the previous one.
-    pub(in crate::engine) fn on_needed_entries(&mut self, now: Instant, report: Report) {
-        if report.purged.is_some() {
-            self.note_report(now, report.purged.filter(|_| report.purged < report.health.applied));
+    /// Handles a report of the leader. `None` withdraws the previous one.
+    pub(in crate::engine) fn on_needed_entries(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        after: Option<Index>,
+    ) {
+        if self.leader() == Some(from) {
+            self.note_report(now, after);
         }
     }
 
@@ -213,15 +217,14 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.note_report(now, is_at_risk.then_some(needed));
         self.compaction.needed.next_report = now + millis(self.config().heartbeat_interval_ms());
-        let purged = self.compaction.needed.after.or(Some(applied));
-        let report = Report { health: self.own_health(now), purged, ..Report::default() };
+        let after = self.compaction.needed.after;
         let membership = self.membership();
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.iter());
         let present = peers.filter(|(_, peer)| !peer.quiescence.is_absent()).map(|(id, _)| *id);
         let voters: Vec<_> =
             present.filter(|id| membership.is_voter(*id) && !membership.is_witness(*id)).collect();
         for voter in voters {
-            self.send_notice(voter, Notice::Report(report));
+            self.send_notice(voter, Notice::NeededEntries { after });
         }
     }
 }

@@ -73,7 +73,7 @@ impl<C: TypeConfig> Engine<C> {
         let jittered = |limit: u64| limit - limit / 100 * percent - limit % 100 * percent / 100;
         let trigger = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| jittered(limit).max(1));
         // The size that the entries must also have, once a trigger has fired.
-        let bytes_min = |policy| match policy {
+        let bytes_min = match config.snapshot_policy {
             // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the disk lacks
             // room for them. The cost of a flush does not grow with the state.
             SnapshotPolicy::Proportional if !snapshots.is_on_demand() => {
@@ -85,11 +85,10 @@ impl<C: TypeConfig> Engine<C> {
         let mut next_bytes = trigger(config.snapshot_after_bytes);
         let has_fired = next_index <= applied || next_bytes <= bytes;
         if next_bytes <= bytes {
-            next_bytes = bytes_min(config.snapshot_policy_for_bytes());
+            next_bytes = bytes_min;
         }
         if next_index <= applied {
-            (next_index, next_bytes) =
-                (Index::MAX, next_bytes.min(bytes_min(config.snapshot_policy_for_entries())));
+            (next_index, next_bytes) = (Index::MAX, next_bytes.min(bytes_min));
         }
         let by_time = config.tuning.snapshot_after_ms.map(|ms| snapshots.since + millis(trigger(Some(ms))));
         let log_bytes = sizes.between(purged, last).saturating_add(next_bytes);

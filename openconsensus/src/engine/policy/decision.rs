@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::engine::millis;
 use crate::health::condition::{Holds, Lag, Reach};
-use crate::health::{HealthFault, PeerCondition};
+use crate::health::{HealthFault, PeerStatus};
 use crate::types::Index;
 
 use super::trial_election::Purpose;
@@ -29,7 +29,6 @@ pub(super) enum Trouble {
     Witness,
     /// A majority has another state, so this leader serves no client.
     Diverged,
-    ClockAhead,
     /// Committed entries after `applied` have waited for `delay`.
     ApplyLate {
         fault: HealthFault,
@@ -75,7 +74,7 @@ pub(super) enum Decision<I> {
 pub(super) struct Situation<'a, I> {
     /// The most serious first.
     pub(super) troubles: &'a [Trouble],
-    pub(super) voters: &'a [(I, PeerCondition)],
+    pub(super) voters: &'a [(I, PeerStatus)],
     /// Those that would serve writes much faster.
     pub(super) faster: &'a [I],
     /// Those that have recently declined a transfer.
@@ -93,14 +92,14 @@ pub(super) struct Situation<'a, I> {
 
 /// The ids of the `voters` that `admits` selects, from best to worst.
 pub(in crate::engine) fn ranked<I: Copy + Ord>(
-    voters: &[(I, PeerCondition)],
-    admits: impl Fn(I, &PeerCondition) -> bool,
+    voters: &[(I, PeerStatus)],
+    admits: impl Fn(I, &PeerStatus) -> bool,
 ) -> Vec<I> {
     best_first(voters.iter().filter(|(id, peer)| admits(*id, peer)).collect())
 }
 
 /// Separate from [`ranked`], so that the sort is not compiled for each predicate.
-fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerCondition)>) -> Vec<I> {
+fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerStatus)>) -> Vec<I> {
     voters.sort_by_key(|(id, peer)| Reverse((peer.rank(), *id)));
     voters.into_iter().map(|(id, _)| *id).collect()
 }
@@ -109,7 +108,7 @@ fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerCondition)>) -> Vec<I> {
 /// `returns` of leadership. A witness qualifies only while another full voter is alive, since it could
 /// otherwise only return leadership.
 pub(in crate::engine) fn immediate_successor<I: Copy + Ord>(
-    voters: &[(I, PeerCondition)],
+    voters: &[(I, PeerStatus)],
     returns: usize,
 ) -> Option<I> {
     voters.iter().find(|(_, peer)| !peer.is_witness && peer.is_active() && peer.reach != Reach::Presumed)?;
@@ -125,14 +124,14 @@ pub(in crate::engine) fn immediate_successor<I: Copy + Ord>(
 }
 
 /// Whether `voter` could lead in place of one whose elections are paused.
-fn is_willing(voter: &PeerCondition) -> bool {
+fn is_willing(voter: &PeerStatus) -> bool {
     voter.is_fit() && voter.is_healthy() && !voter.has_paused_elections
 }
 
 /// The full voters that a witness can catch up: the healthy ones, if there are any. Its predecessor has given
 /// up leadership for a reason, even if no report says so yet.
-pub(super) fn after_witness<I: Copy + Ord>(voters: &[(I, PeerCondition)], predecessor: Option<I>) -> Vec<I> {
-    let can_catch_up = |peer: &PeerCondition| !peer.is_witness && peer.can_acknowledge();
+pub(super) fn after_witness<I: Copy + Ord>(voters: &[(I, PeerStatus)], predecessor: Option<I>) -> Vec<I> {
+    let can_catch_up = |peer: &PeerStatus| !peer.is_witness && peer.can_acknowledge();
     let healthy = ranked(voters, |id, peer| {
         can_catch_up(peer) && peer.is_reachable() && peer.is_healthy() && Some(id) != predecessor
     });
@@ -155,7 +154,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
     }
 
     fn remedy(&self, trouble: Trouble) -> Decision<I> {
-        let full = |admits: &dyn Fn(&PeerCondition) -> bool| {
+        let full = |admits: &dyn Fn(&PeerStatus) -> bool| {
             ranked(self.voters, |_, peer| !peer.is_witness && admits(peer))
         };
         match trouble {
@@ -175,20 +174,16 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 voters.retain(|id| recency(id) == least_recent);
                 let has_choice =
                     voters.iter().filter_map(|id| self.condition(*id)).any(|peer| is_willing(&peer));
-                let is_ready = |peer: PeerCondition| {
-                    peer.holds == Holds::All && !(has_choice && peer.has_paused_elections)
-                };
+                let is_ready =
+                    |peer: PeerStatus| peer.holds == Holds::All && !(has_choice && peer.has_paused_elections);
                 voters.retain(|id| self.condition(*id).is_some_and(is_ready));
                 self.transfer(trouble, voters).unwrap_or(Decision::Stay)
             }
-            Trouble::ClockAhead => self.replace_leader_with_wrong_clock(),
             Trouble::ApplyLate { delay, applied, .. } => {
-                let is_faster = |peer: &PeerCondition| {
-                    peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay
-                };
-                // A voter of release 0.1.2 reports nothing, and may be working on the same long command.
-                let is_better =
-                    |peer: &PeerCondition| is_faster(peer) && Some(applied) < peer.health().applied;
+                let is_faster =
+                    |peer: &PeerStatus| peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay;
+                // A voter whose report has not arrived may be working on the same long command.
+                let is_better = |peer: &PeerStatus| is_faster(peer) && Some(applied) < peer.health().applied;
                 self.transfer_or_step_down(trouble, &|_, peer| is_better(peer))
                     .unwrap_or_else(|| self.make_way(trouble, is_faster))
             }
@@ -197,7 +192,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 .transfer_or_step_down(trouble, &|id, peer| self.faster.contains(&id) && peer.is_healthy())
                 .unwrap_or(Decision::Stay),
             Trouble::DiskFull | Trouble::CannotBuild => {
-                let is_better = |peer: &PeerCondition| {
+                let is_better = |peer: &PeerStatus| {
                     peer.is_healthy() && (trouble == Trouble::DiskFull || self.may_build(peer))
                 };
                 self.transfer(
@@ -209,31 +204,24 @@ impl<I: Copy + Ord> Situation<'_, I> {
             // Only the application knows which of the voters that respond have moved too, so it transfers to them itself.
             Trouble::Moved => self.make_way(trouble, |_| false),
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
-                let could_lead = |peer: &PeerCondition| !peer.is_witness && peer.is_log_current();
+                let could_lead = |peer: &PeerStatus| !peer.is_witness && peer.is_log_current();
                 self.invite(|peer| Some(if could_lead(peer) { Purpose::Lead } else { Purpose::ShowQuorum }))
             }),
             Trouble::Paused => self
                 .transfer(trouble, full(&|peer| is_willing(peer) && peer.report.is_some()))
                 .unwrap_or(Decision::Stay),
             Trouble::Outranked => {
-                let is_better = |peer: PeerCondition| peer.is_fit() && peer.is_healthy();
+                let is_better = |peer: PeerStatus| peer.is_fit() && peer.is_healthy();
                 let claimant = self.claimant.filter(|id| self.condition(*id).is_some_and(is_better));
                 claimant.map_or(Decision::Stay, |id| Decision::Transfer(trouble, vec![id]))
             }
         }
     }
 
-    fn replace_leader_with_wrong_clock(&self) -> Decision<I> {
-        let mut voters = ranked(self.voters, |_, peer| !peer.is_witness && !peer.has_diverged());
-        // Just after an election, a voter that is down looks no worse than the others.
-        voters.sort_by_key(|id| self.condition(*id).is_some_and(|peer| peer.holds == Holds::Unknown));
-        self.transfer(Trouble::ClockAhead, voters).unwrap_or(Decision::StepDown(Trouble::ClockAhead, None))
-    }
-
-    /// Any full voter that serves clients does better, even one whose disk is full. One whose clock is ahead declines a transfer,
-    /// but campaigns once there is no leader.
+    /// Any full voter that serves clients does better, even one whose disk is full. One that has declined a transfer
+    /// may still campaign once there is no leader.
     fn replace_diverged_leader(&self) -> Decision<I> {
-        let is_better = |peer: &PeerCondition| peer.is_prompt() && !peer.has_diverged();
+        let is_better = |peer: &PeerStatus| peer.is_prompt() && !peer.has_diverged();
         let voters = ranked(self.voters, |_, peer| {
             !peer.is_witness && peer.can_take_over() && peer.report.is_some() && is_better(peer)
         });
@@ -244,9 +232,9 @@ impl<I: Copy + Ord> Situation<'_, I> {
             .unwrap_or_else(|| self.make_way(Trouble::Diverged, is_better))
     }
 
-    /// Whether `voter` reports no failed build, and has the entries to lead or can get them from a witness.
-    fn may_build(&self, voter: &PeerCondition) -> bool {
-        voter.reported_fault() != Some(HealthFault::SnapshotFailing)
+    /// Whether `voter` reports no failed or stalled build, and has the entries to lead or can get them from a witness.
+    fn may_build(&self, voter: &PeerStatus) -> bool {
+        !matches!(voter.reported_fault(), Some(HealthFault::SnapshotFailing | HealthFault::SnapshotStalled))
             && (!voter.needs_snapshot() || self.voters.iter().any(|(_, peer)| peer.has_entries_for(voter)))
     }
 
@@ -255,7 +243,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
     fn transfer_or_step_down(
         &self,
         trouble: Trouble,
-        is_better: &dyn Fn(I, &PeerCondition) -> bool,
+        is_better: &dyn Fn(I, &PeerStatus) -> bool,
     ) -> Option<Decision<I>> {
         let overdue = ranked(self.voters, |id, peer| {
             !peer.is_witness && is_better(id, peer) && peer.lag == Lag::Overdue && peer.may_win()
@@ -290,18 +278,18 @@ impl<I: Copy + Ord> Situation<'_, I> {
 
     /// Gives up leadership if a full voter may be `better` than the leader, and a witness or a lagging voter shows that the
     /// others could elect it.
-    fn make_way(&self, trouble: Trouble, better: impl Fn(&PeerCondition) -> bool) -> Decision<I> {
+    fn make_way(&self, trouble: Trouble, better: impl Fn(&PeerStatus) -> bool) -> Decision<I> {
         // A silent voter might respond to another leader.
         let may_be_better =
-            |peer: &PeerCondition| peer.reach == Reach::Silent || peer.is_active() && better(peer);
+            |peer: &PeerStatus| peer.reach == Reach::Silent || peer.is_active() && better(peer);
         if !self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer)) {
             return Decision::Stay;
         }
         // With a full disk the leader appends nothing, so no late commit shows that its links carry no entries.
-        let may_get_no_entries = |peer: &PeerCondition| {
+        let may_get_no_entries = |peer: &PeerStatus| {
             trouble == Trouble::DiskFull && !matches!(peer.lag, Lag::None | Lag::Snapshot)
         };
-        let is_invited = |peer: &PeerCondition| {
+        let is_invited = |peer: &PeerStatus| {
             peer.is_witness || better(peer) && (may_get_no_entries(peer) || self.needs_silent_witness(peer))
         };
         self.accept_claim(trouble)
@@ -311,13 +299,13 @@ impl<I: Copy + Ord> Situation<'_, I> {
     /// Whether a silent witness has the entries that `voter` lacks, and no full voter is up to date. The witness may
     /// miss its invitation, but `voter` can show the same quorum. In other cases, a step-down would abort its snapshot
     /// in vain.
-    fn needs_silent_witness(&self, voter: &PeerCondition) -> bool {
+    fn needs_silent_witness(&self, voter: &PeerStatus) -> bool {
         let mut peers = self.voters.iter().map(|(_, peer)| peer);
         peers.clone().all(|peer| peer.is_witness || !peer.can_acknowledge())
             && peers.any(|peer| peer.is_witness && peer.reach == Reach::Silent && peer.has_entries_for(voter))
     }
 
-    fn invite(&self, purpose: impl Fn(&PeerCondition) -> Option<Purpose>) -> Decision<I> {
+    fn invite(&self, purpose: impl Fn(&PeerStatus) -> Option<Purpose>) -> Decision<I> {
         let able = self.voters.iter().filter(|(_, peer)| peer.is_reachable() && peer.is_prompt());
         Decision::Invite(able.filter_map(|(id, peer)| Some((*id, purpose(peer)?))).collect())
     }
@@ -344,7 +332,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
         (self.attempt == Attempt::None && !voters.is_empty()).then_some(Decision::Transfer(trouble, voters))
     }
 
-    fn condition(&self, id: I) -> Option<PeerCondition> {
+    fn condition(&self, id: I) -> Option<PeerStatus> {
         self.voters.iter().find_map(|(voter, peer)| (*voter == id).then_some(*peer))
     }
 }

@@ -58,7 +58,7 @@ impl<C: TypeConfig> Policy<C> {
                 .or(node.has_stalled_read().then_some(HealthFault::LogReadStalled))
                 .or(self.speeds.fault(node.now))
         };
-        let apply_delay_ms = self.apply_delay.latest(node.now).as_millis() as u64;
+        let apply_delay_ms = self.apply_delay.latest(node.now).as_millis().min(u32::MAX.into()) as u64;
         NodeHealth { applied: Some(node.log.applied().index), apply_delay_ms, fault }
     }
 

@@ -4,13 +4,12 @@ use std::time::Instant;
 
 use crate::config::ValidConfig;
 use crate::engine::Role;
-use crate::engine::clock::LogClock;
 use crate::engine::condition::View;
 use crate::engine::protocol::leader::Leader;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::log::writes::Writes;
 use crate::engine::protocol::snapshot::Snapshots;
-use crate::message::signal::{Report, Speed};
+use crate::message::{HealthReport, Speed};
 use crate::types::{Term, TypeConfig};
 
 /// A node's state at one time, read-only.
@@ -23,7 +22,6 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
     pub(in crate::engine) log: &'a Log<C>,
     pub(in crate::engine) writes: &'a Writes<C>,
     pub(in crate::engine) snapshots: &'a Snapshots<C>,
-    pub(in crate::engine) clock: &'a LogClock,
     pub(in crate::engine) is_witness: bool,
     pub(in crate::engine) has_diverged: bool,
     pub(in crate::engine) is_quiesced: bool,
@@ -43,22 +41,21 @@ pub(in crate::engine) enum Action<C: TypeConfig> {
     StepDown {
         successor: Option<C::NodeId>,
     },
-    /// Invite each of these voters to a trial election, with the target that its invitation names.
-    Invite(Vec<(C::NodeId, Option<C::NodeId>)>),
+    /// Invite each of these voters to a trial election, and say whether it should take over.
+    Invite(Vec<(C::NodeId, bool)>),
     /// Rewrite the unchanged hard state, and then ask these members for a response.
     StartTrial(Vec<C::NodeId>),
-    Signal(C::NodeId, PolicySignal<C>),
-    Broadcast(Vec<C::NodeId>, PolicySignal<C>),
+    Signal(C::NodeId, PolicySignal),
+    Broadcast(Vec<C::NodeId>, PolicySignal),
 }
 
-/// The [signals](crate::message::signal::Signal) that the policy may send. Their recipient is its peer's
-/// policy.
+/// The messages that the policy may send. Their recipient is its peer's policy.
 #[derive(Clone, Copy)]
-pub(in crate::engine) enum PolicySignal<C: TypeConfig> {
-    Report(Report),
+pub(in crate::engine) enum PolicySignal {
+    Report(HealthReport),
     SpeedRequest { needs_fixed_time: bool },
     Speed(Speed),
-    Claim { id: u64, preferred: Option<C::NodeId> },
+    Claim { is_by_priority: bool },
 }
 
 impl<'a, C: TypeConfig> NodeView<'a, C> {

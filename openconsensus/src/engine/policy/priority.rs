@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
 use crate::engine::{fingerprint, millis};
-use crate::health::{PeerCondition, PriorityWait};
+use crate::health::{PeerStatus, PriorityWait};
 use crate::types::{Membership, TypeConfig};
 
 use super::{Action, NodeView, Policy};
@@ -54,9 +54,10 @@ pub(in crate::engine) fn priority_in<C: TypeConfig>(
     membership: &Membership<C>,
     id: C::NodeId,
 ) -> u32 {
-    membership.node(id).filter(|_| !membership.is_witness(id)).map_or(0, |node| {
-        config.options().priority_of(node).unwrap_or_else(|| C::election_priority(id, node))
-    })
+    membership
+        .node(id)
+        .filter(|_| !membership.is_witness(id))
+        .map_or(0, |node| config.unstable.priority_of(node).unwrap_or_else(|| C::election_priority(id, node)))
 }
 
 pub(super) fn backoff_period(config: &ValidConfig, doublings: u32) -> Duration {
@@ -152,7 +153,7 @@ impl<C: TypeConfig> Policy<C> {
         &self,
         node: &NodeView<'_, C>,
         id: C::NodeId,
-        peer: &PeerCondition,
+        peer: &PeerStatus,
     ) -> Option<PriorityWait> {
         if peer.priority == 0 || !node.outranks(id, node.id) {
             None

@@ -1,6 +1,6 @@
 //! How a follower shows that it could lead, without disturbing the leader.
 //!
-//! It runs a trial election: an fsync, followed by a pre-vote. Voters that hear the leader reject that, which still proves a round trip.
+//! It runs a trial election: an fsync, followed by a round trip to the other members.
 //! If enough members respond in time, the follower claims leadership, and the leader decides.
 
 use std::collections::BTreeSet;
@@ -36,17 +36,17 @@ pub(super) struct TrialElection<C: TypeConfig> {
 fingerprint!(TrialElection<C> { value: id, purpose; deadline: deadline; node_set: responders });
 
 impl<C: TypeConfig> Policy<C> {
-    /// Handles a transfer request from the leader of this electable node. Earlier releases ignore one.
+    /// Handles an invitation from the leader of this electable node.
     pub(in crate::engine) fn on_invitation(
         &mut self,
         node: &NodeView<'_, C>,
-        target: Option<C::NodeId>,
+        is_to_lead: bool,
     ) -> Option<Action<C>> {
-        let purpose = if target == Some(node.id) { Purpose::Lead } else { Purpose::ShowQuorum };
+        let purpose = if is_to_lead { Purpose::Lead } else { Purpose::ShowQuorum };
         let health = self.own_health(node);
         let is_sick = health.fault.is_some_and(HealthFault::delays_clients)
             && !health.is_only_outpaced(node.config.tuning.write_stall_timeout_ms)
-            || purpose == Purpose::Lead && (self.is_disk_full || node.has_diverged || node.clock.is_ahead());
+            || purpose == Purpose::Lead && (self.is_disk_full || node.has_diverged);
         (!is_sick).then(|| self.start_trial(node, purpose))
     }
 
@@ -97,10 +97,7 @@ impl<C: TypeConfig> Policy<C> {
         (membership.is_quorum(would_vote) && membership.spans_commit_zones(responds) && has_state).then(
             || {
                 self.trial = None;
-                Action::Signal(
-                    leader,
-                    PolicySignal::Claim { id, preferred: (purpose == Purpose::Priority).then_some(node.id) },
-                )
+                Action::Signal(leader, PolicySignal::Claim { is_by_priority: purpose == Purpose::Priority })
             },
         )
     }

@@ -12,24 +12,15 @@ use super::{Action, NodeView, Policy};
 /// The time between two invitations, in maximum election timeouts.
 const INVITATION_TIMEOUTS: u64 = 2;
 
-/// For how many stall timeouts a leader passes over a voter that has declined. A wrong clock, the usual cause,
-/// lasts until an operator corrects it, and each attempt holds writes.
+/// For how many stall timeouts a leader passes over a voter that has declined. The cause may last, and each attempt holds writes.
 const DECLINE_TIMEOUTS: u32 = 6;
-
-/// The results of the engine's own checks on a leader.
-#[derive(Clone, Copy)]
-pub(in crate::engine) struct LeaderChecks {
-    pub(in crate::engine) has_quorum_contact: bool,
-    /// Its wall clock is ahead of log time, and another voter could lead.
-    pub(in crate::engine) must_resign_for_clock: bool,
-}
 
 impl<C: TypeConfig> Policy<C> {
     /// Gives up leadership if another voter can do better. `claimant` has just accepted an invitation.
     pub(in crate::engine) fn reconsider(
         &mut self,
         node: &NodeView<'_, C>,
-        checks: LeaderChecks,
+        has_quorum_contact: bool,
         claimant: Option<C::NodeId>,
     ) -> Option<Action<C>> {
         if node.snapshots.builds_missing_snapshot(node.log.purged().index)
@@ -37,7 +28,7 @@ impl<C: TypeConfig> Policy<C> {
         {
             self.tenure.as_mut()?.built_for_peer_at = Some(node.now);
         }
-        let mut troubles = self.troubles(node, checks);
+        let mut troubles = self.troubles(node, has_quorum_contact);
         if !troubles.is_empty() {
             self.tenure.as_mut()?.backoff.note_trouble(node.now, node.config);
         }
@@ -63,17 +54,16 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    fn troubles(&self, node: &NodeView<'_, C>, checks: LeaderChecks) -> Vec<Trouble> {
+    fn troubles(&self, node: &NodeView<'_, C>, has_quorum_contact: bool) -> Vec<Trouble> {
         let (Some(view), Some(tenure)) = (node.peers(), &self.tenure) else { return Vec::new() };
         let (delay, applied) = (self.apply_delay.current(node.now), node.log.applied().index);
         let cannot_build = node.snapshots.cannot_build(node.log.purged().index, node.now);
         let troubles = [
-            (node.config.tuning.check_quorum && !checks.has_quorum_contact).then_some(Trouble::NoQuorum),
+            (node.config.tuning.check_quorum && !has_quorum_contact).then_some(Trouble::NoQuorum),
             node.is_disk_stalled().then_some(Trouble::DiskStalled),
             tenure.commit_watch.trouble(node),
             node.is_witness.then_some(Trouble::Witness),
             node.has_diverged.then_some(Trouble::Diverged),
-            checks.must_resign_for_clock.then_some(Trouble::ClockAhead),
             self.delay_fault(node).map(|fault| Trouble::ApplyLate { fault, delay, applied }),
             self.outpaced_fault(node).map(Trouble::Outpaced),
             self.is_disk_full.then_some(Trouble::DiskFull),
@@ -184,9 +174,7 @@ impl<C: TypeConfig> Policy<C> {
         }
         tenure.invite_not_before =
             Some(node.now + millis(INVITATION_TIMEOUTS * node.config.election_timeout_ms_max()));
-        Some(Action::Invite(
-            voters.into_iter().map(|(id, purpose)| (id, (purpose == Purpose::Lead).then_some(id))).collect(),
-        ))
+        Some(Action::Invite(voters.into_iter().map(|(id, purpose)| (id, purpose == Purpose::Lead)).collect()))
     }
 
     /// Logs why this leader gives up leadership to `successor`, and records that for the back-off.
@@ -253,8 +241,8 @@ impl<C: TypeConfig> Policy<C> {
                 name: "raft.priority.transfer", %node, term, voter = target,
                 "transferring leadership to a voter with a higher priority"
             ),
-            // One is routine, and the other was logged when it began.
-            Trouble::Witness | Trouble::ClockAhead => {}
+            // That is routine.
+            Trouble::Witness => {}
         }
     }
 }

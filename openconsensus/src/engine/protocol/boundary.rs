@@ -10,9 +10,8 @@ use crate::engine::catch_up::{Baseline, CatchUp};
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, ReceivedReport};
 use crate::engine::quiesce::{self, Quiescence};
 use crate::engine::{Dirty, Engine, Input, Role, millis};
-use crate::message::signal::{Report, Signal};
-use crate::message::{Body, Rest};
-use crate::types::TypeConfig;
+use crate::message::{Body, HealthReport, Quiesce};
+use crate::types::{Index, TypeConfig};
 
 use super::election::transfer::Origin;
 use super::leader::presence::Presences;
@@ -31,7 +30,6 @@ macro_rules! node_view {
             log: &$engine.log,
             writes: &$engine.writes,
             snapshots: &$engine.snapshots,
-            clock: &$engine.clock,
             is_witness: $engine.is_witness(),
             has_diverged: $engine.has_diverged(),
             is_quiesced: $engine.is_resting(),
@@ -53,7 +51,7 @@ pub(in crate::engine) struct Quiescing<'a, C: TypeConfig> {
 /// A message that a feature may send. None counts towards an election, a commit, a read or a lease.
 pub(in crate::engine) enum Notice<C: TypeConfig> {
     Awake,
-    Report(Report),
+    NeededEntries { after: Option<Index> },
     TransferRequest { transfer: u64, target: Option<C::NodeId> },
 }
 
@@ -108,23 +106,17 @@ impl<C: TypeConfig> Engine<C> {
                 // It has the longest log, and would win again if its successor lost.
                 self.defer_campaign(now);
             }
-            // An invitation is a transfer request in the opposite direction.
             Action::Invite(voters) => {
-                for (voter, target) in voters {
-                    let transfer = self.next_id();
-                    self.send(voter, Body::TransferRequest { transfer, target });
-                }
+                voters
+                    .into_iter()
+                    .for_each(|(voter, is_to_lead)| self.send(voter, Body::TrialInvitation { is_to_lead }));
             }
             Action::StartTrial(members) => {
-                let (id, last) = (self.next_id(), self.log.last());
+                let trial = self.next_id();
                 // An idle node would not otherwise notice a stalled disk.
                 self.writes.stage_hard_state();
                 for member in members {
-                    self.send_after(
-                        self.writes.of_hard_state(),
-                        member,
-                        Signal::TrialVote { id, last }.into(),
-                    );
+                    self.send_after(self.writes.of_hard_state(), member, Body::TrialRequest { trial });
                 }
             }
             Action::Signal(peer, signal) => self.send(peer, body_of(signal)),
@@ -137,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Keeps a peer's health report, if this node leads.
-    pub(in crate::engine) fn record_report(&mut self, now: Instant, from: C::NodeId, report: Report) {
+    pub(in crate::engine) fn record_report(&mut self, now: Instant, from: C::NodeId, report: HealthReport) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         // A quiesced peer reports rarely, and any other at least once per maximum election timeout.
@@ -158,8 +150,8 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(in crate::engine) fn send_notice(&mut self, to: C::NodeId, notice: Notice<C>) {
         let body = match notice {
-            Notice::Awake => Body::Rest(Rest::Over),
-            Notice::Report(report) => Signal::Report(report).into(),
+            Notice::Awake => Body::Quiesce(Quiesce::Wake),
+            Notice::NeededEntries { after } => Body::NeededEntries { after },
             Notice::TransferRequest { transfer, target } => Body::TransferRequest { transfer, target },
         };
         self.send(to, body);
@@ -181,11 +173,11 @@ impl<C: TypeConfig> Engine<C> {
     }
 }
 
-fn body_of<C: TypeConfig>(signal: PolicySignal<C>) -> Body<C> {
+fn body_of<C: TypeConfig>(signal: PolicySignal) -> Body<C> {
     match signal {
-        PolicySignal::Report(report) => Signal::Report(report).into(),
-        PolicySignal::SpeedRequest { needs_fixed_time } => Signal::SpeedRequest { needs_fixed_time }.into(),
-        PolicySignal::Speed(speed) => Signal::Speed(speed).into(),
-        PolicySignal::Claim { id, preferred } => Signal::Claim { id, preferred }.into(),
+        PolicySignal::Report(report) => Body::Health(Box::new(report)),
+        PolicySignal::SpeedRequest { needs_fixed_time } => Body::SpeedRequest { needs_fixed_time },
+        PolicySignal::Speed(speed) => Body::Speed(speed),
+        PolicySignal::Claim { is_by_priority } => Body::LeadershipClaim { is_by_priority },
     }
 }

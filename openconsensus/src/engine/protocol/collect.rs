@@ -41,7 +41,9 @@ impl Dirty {
     #[inline]
     pub(super) fn after<C: TypeConfig>(input: &Input<C>) -> Self {
         match input {
-            Input::Applied { .. } | Input::LeaderLives { .. } | Input::TimeOfDay { .. } => Self::Nothing,
+            Input::Applied { .. } | Input::LeaderHostHeartbeat { .. } | Input::TimeOfDay { .. } => {
+                Self::Nothing
+            }
             Input::Persisted { .. } => Self::Outbox,
             Input::Write { .. }
             | Input::Receive {
@@ -132,7 +134,6 @@ impl<C: TypeConfig> Engine<C> {
             Role::Leader(leader) => {
                 !leader.has_requests(self.log.membership())
                     && !self.is_witness()
-                    && !self.awaits_clock_reports()
                     && self.log.membership_at().log_id.index <= self.log.committed()
                     && leader.peers.values().all(|peer| peer.removal_deadline.is_none())
             }

@@ -8,11 +8,8 @@ use std::time::Instant;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, fingerprint, millis};
 use crate::error::ForgetLeaderError;
-use crate::message::{Body, VoteKind};
+use crate::message::{Body, VoteKind, VoterClock};
 use crate::types::{LogId, Membership, Term, TypeConfig};
-
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::election";
 
 /// One round of pre-votes or votes. Responses are kept as sets of voters, so a duplicate counts once. Responses with
 /// the id of neither this campaign nor a suspended one are ignored.
@@ -176,7 +173,7 @@ impl<C: TypeConfig> Engine<C> {
                 }
                 if self.is_bound_against(self.id, now) {
                     tracing::warn!(
-                        name: "raft.campaign_refused", target: TARGET, node = %self.id, term = self.term,
+                        name: "raft.campaign_refused", node = %self.id, term = self.term,
                         "not campaigning: bound by a lease promise to a leader"
                     );
                     self.counters.campaigns_refused += 1;
@@ -202,10 +199,9 @@ impl<C: TypeConfig> Engine<C> {
         if !is_from_leader {
             return;
         }
-        // As the leader, this node would hold writes again. But a witness may have no other successor, and serves no client.
-        let avoids_leadership = self.clock.declines_transfers() && !self.log.membership().is_witness(from);
+        // A witness may have no other successor, and serves no client.
         let is_unfit = self.has_diverged() && !self.log.membership().is_witness(from);
-        if self.is_electable(now) && !avoids_leadership && !is_unfit {
+        if self.is_electable(now) && !is_unfit {
             self.campaign_for_votes(now, VoteKind::Transfer);
             if let Role::Candidate(campaign) = &mut self.role {
                 campaign.predecessor = Some(from);
@@ -229,7 +225,7 @@ impl<C: TypeConfig> Engine<C> {
         let is_voter =
             votes_in(self.log.membership()) || votes_in(&self.log.committed_membership().membership);
         let is_healthy = self.snapshots.installing.is_none() && !self.is_disk_stalled(now);
-        is_voter && !self.removal.is_notified() && is_healthy && self.contradicted_at.is_none()
+        is_voter && !self.removal.is_notified() && is_healthy && self.conflict.is_none()
     }
 
     /// Starts with a pre-vote if those are enabled, even on a candidate that has already raised its term. A partitioned
@@ -269,6 +265,7 @@ impl<C: TypeConfig> Engine<C> {
         self.voted_for = Some(self.id);
         self.writes.stage_hard_state();
         self.counters.elections_started += 1;
+        self.clock.forget_peers();
         self.store_promise(now);
         // The candidate's own vote counts only once it is durable, like any other: see `count_own_vote`.
         self.role = Role::Candidate(Box::new(Campaign::new(self.next_id(), kind, now)));
@@ -326,9 +323,9 @@ impl<C: TypeConfig> Engine<C> {
         campaign: u64,
         last: LogId,
     ) {
-        self.notify_if_removed(from, campaign);
+        self.notify_if_removed(from, Some(campaign));
         self.yield_to_candidate(now, from, last);
-        let rejection = Body::VoteResponse { kind, campaign, granted: false };
+        let rejection = Body::VoteResponse { kind, campaign, granted: false, clock: None };
         // An empty store never votes: it may replace a wiped one that had voted and acknowledged entries.
         // One without a membership may have the snapshot of an import, and already be a voter.
         if self.log.last() == LogId::ZERO && self.log.membership().is_empty() {
@@ -360,7 +357,7 @@ impl<C: TypeConfig> Engine<C> {
             // Granting a pre-vote changes neither the vote nor the election timer.
             VoteKind::Pre => {
                 let granted = is_up_to_date && can_save_vote;
-                self.send(from, Body::VoteResponse { kind, campaign, granted });
+                self.send(from, Body::VoteResponse { kind, campaign, granted, clock: None });
             }
             VoteKind::Normal | VoteKind::Transfer => {
                 let is_allowed = self.voted_for.is_none_or(|candidate| candidate == from);
@@ -376,7 +373,8 @@ impl<C: TypeConfig> Engine<C> {
                     self.role = Role::Follower(None);
                 }
                 self.restart_election_timer(now);
-                let grant = Body::VoteResponse { kind, campaign, granted: true };
+                let clock = Some(Box::new(self.clock.for_vote(last.term)));
+                let grant = Body::VoteResponse { kind, campaign, granted: true, clock };
                 self.send_after(self.writes.of_hard_state(), from, grant);
             }
         }
@@ -411,6 +409,7 @@ impl<C: TypeConfig> Engine<C> {
         kind: VoteKind,
         campaign_id: u64,
         granted: bool,
+        clock: Option<&VoterClock>,
     ) {
         // A pre-vote changes neither term, vote nor log, so this is as safe as a longer election timeout.
         if let Role::PreCandidate(pre_vote) = &mut self.role
@@ -426,11 +425,14 @@ impl<C: TypeConfig> Engine<C> {
             let has_timed_out = kind != VoteKind::Pre || campaign.kind == VoteKind::Pre;
             if granted && has_timed_out && !std::mem::replace(&mut campaign.has_logged_delay, true) {
                 tracing::warn!(
-                    name: "raft.vote_late", target: TARGET, node = %self.id, %from, election_timeout_ms = self.config.election_timeout_ms,
+                    name: "raft.vote_late", node = %self.id, %from, election_timeout_ms = self.config.election_timeout_ms,
                     "a vote arrived after its election had timed out; if no leader is elected, set election_timeout_ms to ten round trips"
                 );
             }
             return;
+        }
+        if let Some(clock) = clock {
+            self.clock.on_vote(from, clock, campaign.started_at);
         }
         if granted {
             campaign.granted.insert(from);

@@ -7,9 +7,6 @@ use crate::engine::{Engine, Input, Reply};
 use crate::message::{Body, Message};
 use crate::types::TypeConfig;
 
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::failure";
-
 impl<C: TypeConfig> Engine<C> {
     /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader would keep
     /// its clients waiting, and a candidate could not win.
@@ -20,7 +17,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Logs the end of a disk stall. Call it after a write has completed, with the state from before.
     pub(super) fn log_disk_recovery(&self, now: Instant, was_stalled: bool) {
         if was_stalled && !self.is_disk_stalled(now) {
-            tracing::info!(name: "raft.disk_recovered", target: TARGET, node = %self.id, term = self.term, "log storage has recovered from a stall");
+            tracing::info!(name: "raft.disk_recovered", node = %self.id, term = self.term, "log storage has recovered from a stall");
         }
     }
 
@@ -91,7 +88,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::InstallSnapshot { request, .. } => (request, self.install_rejection()),
             Input::Timeout
             | Input::TimeOfDay { .. }
-            | Input::LeaderLives { .. }
+            | Input::LeaderHostHeartbeat { .. }
             | Input::HostSilent { .. }
             | Input::HostDown { .. }
             | Input::HostUp { .. }

@@ -8,9 +8,7 @@ use crate::engine::protocol::membership::former::may_have_forgotten;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, LeaderContact, Reply, RequestId, Role, fingerprint, millis};
 use crate::entries::Entries;
-use crate::error::{ChangeMembershipError, JoinError};
-use crate::message::signal::Signal;
-use crate::message::{Body, WriteAnswer};
+use crate::message::{Body, WriteRejection, WriteResult};
 use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
 
 /// Without a sign of loss, a session write waits `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
@@ -138,7 +136,7 @@ impl<C: TypeConfig> Engine<C> {
         self.send(leader, Body::WriteRequest { process, number, condition, commands });
     }
 
-    pub(super) fn on_write_response(&mut self, now: Instant, number: u64, answer: WriteAnswer) {
+    pub(super) fn on_write_response(&mut self, now: Instant, number: u64, answer: WriteResult) {
         let Some(at) = self.forwarded.iter().position(|forwarded| forwarded.number == number) else { return };
         let Forwarded { request, sent_at, .. } = self.forwarded.remove(at);
         self.forward_latency = now.saturating_duration_since(sent_at);
@@ -174,35 +172,35 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_new_request(from, process, number) {
             let requester = Requester::Peer { peer: from, id: number };
             if let Some((bytes, limit)) = self.unapplied_excess(now) {
-                return self.respond_to_write(requester, WriteAnswer::Busy { bytes, limit });
+                return self.respond_to_write(requester, WriteResult::Busy { bytes, limit });
             }
             let commands = commands.only_if(condition.map(|condition| *condition));
             self.submit_write(now, requester, commands);
         }
     }
 
-    /// Rejects a write for its schema version or a lack of zones. `WriteAnswer` is exhaustive, so the reason travels ahead in a message of its own. A peer
-    /// that misses or ignores it refers its callers to this leader.
     pub(in crate::engine) fn reject_forwarded_write(
         &mut self,
         peer: C::NodeId,
         number: u64,
-        error: ChangeMembershipError<C>,
+        rejection: WriteRejection,
     ) {
-        self.send(peer, Signal::WriteRejected { number, error: error.into() }.into());
-        self.send(peer, Body::WriteResponse { number, answer: WriteAnswer::NotLeader });
+        self.send(peer, Body::WriteRejected { number, rejection: Box::new(rejection) });
     }
 
-    pub(super) fn on_write_rejected(&mut self, number: u64, error: ChangeMembershipError<C>) {
+    pub(super) fn on_write_rejected(&mut self, now: Instant, number: u64, rejection: WriteRejection) {
         let Some(forwarded) = self.forwarded.iter().find(|forwarded| forwarded.number == number) else {
             return;
         };
-        let reply = match (error, forwarded.version) {
-            (ChangeMembershipError::Join(JoinError::Refused { reason, .. }), Some(version)) => {
+        let reply = match (rejection, forwarded.version) {
+            (WriteRejection::SchemaUnsupported { reason }, Some(version)) => {
                 Reply::SchemaUnsupported { version, reason }
             }
-            (ChangeMembershipError::Placement { reason }, _) => Reply::ZonesUnavailable { reason },
-            _ => return,
+            // The batch also has commands of other callers, which the leader would accept.
+            (WriteRejection::SchemaUnsupported { .. }, None) => {
+                return self.on_write_response(now, number, WriteResult::NotLeader);
+            }
+            (WriteRejection::ZonesUnavailable { reason }, _) => Reply::ZonesUnavailable { reason },
         };
         if let Some(request) = self.take_forwarded(forwarded.number) {
             self.reply(request, reply);

@@ -31,7 +31,7 @@ use crate::engine::quiesce::Checkpoint;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, Outbox, Reply, RequestId, Role, SnapshotEffect};
 use crate::entries::NewEntries;
-use crate::message::{Body, Message, VoteKind};
+use crate::message::{Body, Message};
 use crate::monitoring::leadership::LeadershipEvent;
 use crate::monitoring::metrics::Counters;
 use crate::types::prefetch::{Depth, prefetch};
@@ -106,7 +106,7 @@ pub(in crate::engine) struct Context<'a, C: TypeConfig> {
     pub(super) term: Term,
     pub(super) config: &'a ValidConfig,
     pub(super) log: LeaderLog<'a, C>,
-    clock: &'a LogClock,
+    clock: &'a LogClock<C>,
     pub(super) apply_delay: &'a ApplyDelay,
     pub(super) snapshots: &'a Snapshots<C>,
     pub(super) has_diverged: bool,
@@ -154,6 +154,10 @@ impl<C: TypeConfig> Context<'_, C> {
     #[inline]
     pub(super) fn commit_to(&mut self, index: Index) {
         self.log.0.commit_to(index);
+    }
+
+    pub(super) fn forfeited_ms(&self) -> u64 {
+        self.clock.forfeited_ms()
     }
 
     pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
@@ -282,7 +286,7 @@ impl<C: TypeConfig> Engine<C> {
             (campaign.started_at, campaign.granted.clone(), campaign.predecessor);
         self.counters.elections_won += 1;
         let term_start = self.log.last().index + 1;
-        self.start_log_time(self.term, predecessor.is_some());
+        self.start_log_time();
         let inherited = self.inherit();
         self.role = Role::Leader(Box::new(Leader::new(term_start, now, inherited)));
         let is_stand_in = self.pause_yields_at.take().is_some() && predecessor.is_none();
@@ -333,25 +337,13 @@ impl<C: TypeConfig> Engine<C> {
         self.requeue_reads(leader.reads);
     }
 
-    /// Campaigns again, because log time jumps only between terms. The voters' promises allow that, since this node holds them, and its
-    /// lease ends with its leadership.
-    #[cold]
-    fn campaign_for_clock(&mut self, now: Instant) {
-        self.clock.confirm(self.term + 1);
-        self.step_down(now);
-        self.campaign_for_votes(now, VoteKind::Normal);
-    }
-
     /// Does all work that follows from the leader's state. It is level-triggered, so no event handler has to request
     /// it. Periodic work is in [`tick`](Self::tick).
     pub(super) fn lead(&mut self, now: Instant) {
-        if self.doubts_clock() && self.must_adopt_clock() && self.transfer_target().is_none() {
-            self.campaign_for_clock(now);
-        }
         self.resume_changes(now);
         self.prepare_first_snapshots(now);
-        // These transfers hold writes, and so do not wait for the next tick.
-        if self.is_witness() || self.is_clock_ahead() || self.must_resign_for_clock() {
+        // This transfer holds writes, and so does not wait for the next tick.
+        if self.is_witness() {
             self.reconsider(now, None);
         }
         let is_quiesced = self.is_resting();

@@ -9,7 +9,6 @@ pub(super) mod former;
 pub(super) mod identity;
 pub(super) mod join;
 pub(super) mod lossy;
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -17,19 +16,12 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::engine::{Engine, millis};
 use crate::error::{ChangeMembershipError, JoinError, check_member};
-use crate::message::signal::Signal;
-use crate::message::{Body, Rest};
+use crate::message::Body;
 use crate::monitoring::metrics::Standing;
 use crate::types::{LogId, Membership, MembershipAt, MembershipChange, Payload, StoreId, TypeConfig};
 
 use super::election::transfer::Origin;
 use super::leader::{Context, Leader};
-
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::membership";
-
-/// The campaign id in a `Removed` that responds to a wake-up. No campaign has it.
-pub(super) const NO_CAMPAIGN: u64 = 0;
 
 impl<C: TypeConfig> Leader<C> {
     /// The nodes that `change` adds, with their addresses. Rejects an invalid change before any of them is contacted.
@@ -400,7 +392,10 @@ impl<C: TypeConfig> Leader<C> {
     pub(super) fn notify_predecessor(&self, cx: &mut Context<'_, C>, predecessor: Option<C::NodeId>) {
         if let Some(predecessor) = predecessor.filter(|id| !cx.log.membership().is_member(*id)) {
             let (round, commit) = (self.round, cx.commit());
-            cx.send(predecessor, Body::Heartbeat { round, commit, matched: LogId::ZERO });
+            cx.send(
+                predecessor,
+                Body::Heartbeat { round, commit, matched: LogId::ZERO, forfeited_ms: cx.forfeited_ms() },
+            );
         }
     }
 }
@@ -497,12 +492,10 @@ impl<C: TypeConfig> Engine<C> {
     /// Called at an election timeout without a campaign. The leader may be silent because it has removed this node, in
     /// which case a member responds with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
-        // On a host, `wake_others` has already sent the same message.
-        let has_asked = self.is_on_host && self.log.membership().is_member(self.id);
-        if self.never_campaigns() && !has_asked {
+        if self.never_campaigns() {
             let others: Vec<_> =
                 self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
-            others.into_iter().for_each(|peer| self.send(peer, Body::Rest(Rest::REMOVAL_QUERY)));
+            others.into_iter().for_each(|peer| self.send(peer, Body::RemovalQuery));
         }
     }
 
@@ -517,7 +510,7 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// Its vote request is still decided by term and log alone, because the candidate's membership determines whose
     /// vote counts.
-    pub(super) fn notify_if_removed(&mut self, from: C::NodeId, campaign: u64) {
+    pub(super) fn notify_if_removed(&mut self, from: C::NodeId, campaign: Option<u64>) {
         let committed = self.log.committed_membership();
         let is_member = committed.membership.is_member(from) || self.log.membership().is_member(from);
         if !is_member && !committed.membership.is_empty() {
@@ -528,7 +521,7 @@ impl<C: TypeConfig> Engine<C> {
             // A node ignores a notice that is older than its addition. The last committed entry may be newer.
             let last = self.log.log_id_at(self.log.committed());
             if let Some(last) = last.filter(|last| never_joined && membership < *last) {
-                self.send(from, Signal::AdditionDiscarded { last }.into());
+                self.send(from, Body::AdditionDiscarded { last });
             }
         }
     }
@@ -542,24 +535,30 @@ impl<C: TypeConfig> Engine<C> {
         self.removal.is_discarded |= is_pending && added.log_id < last && self.leader().is_none();
     }
 
-    /// Handles a removal notice. It is accepted only in response to the current campaign, or to the wake-up message of
+    /// Handles a removal notice. It is accepted only in response to the current campaign, or to the query of
     /// a leaderless node that never campaigns. It is ignored if this node knows a later membership: then the node was
     /// added again, and the sender does not know that yet.
     ///
     /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks a
     /// committed entry, so it could not win an election, and the leader's next message revokes the notice.
-    pub(super) fn on_removed(&mut self, now: Instant, from: C::NodeId, campaign: u64, membership: LogId) {
-        let has_asked = campaign == NO_CAMPAIGN && self.never_campaigns() && self.leader().is_none();
+    pub(super) fn on_removed(
+        &mut self,
+        now: Instant,
+        from: C::NodeId,
+        campaign: Option<u64>,
+        membership: LogId,
+    ) {
+        let has_asked = campaign.is_none() && self.never_campaigns() && self.leader().is_none();
         // A member's store is never added again, so any committed membership after one that names it is proof. The effective
         // membership may be an uncommitted entry of a later term than that proof.
         let committed = self.log.committed_membership();
         let is_final = !self.store.is_none() && committed.membership.names(self.id, self.store);
         let known = if is_final { committed } else { self.log.membership_at() };
-        if !(self.is_campaigning(campaign) || has_asked) || membership < known.log_id {
+        if !(campaign.is_some_and(|id| self.is_campaigning(id)) || has_asked) || membership < known.log_id {
             return;
         }
         tracing::warn!(
-            name: "raft.removed", target: TARGET,
+            name: "raft.removed",
             node = %self.id, by = %membership, told_by = %from,
             "this node was removed from the cluster, and does not campaign any more"
         );

@@ -1,4 +1,4 @@
-//! Stops a sole voter that runs on an old copy of its stores.
+//! Stops a node for a conflict of histories, such as a sole voter that runs on an old copy of its stores.
 //!
 //! A sole voter is in every quorum of its membership, and of any that can follow it without its acknowledgement. So it has stored every
 //! entry that its cluster has committed. If a leader of that cluster names a committed entry that it lacks, it has lost data. An
@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::error::history_conflict;
-use crate::message::{Body, Message, Rest};
+use crate::message::{Body, Message, Quiesce};
 use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
@@ -20,8 +20,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         let committed = match &message.body {
             Body::Heartbeat { commit, .. } | Body::Commit { commit } => *commit,
-            Body::Rest(Rest::Offered { last, .. }) => *last,
-            // A follower stops for this too, but would not remember it.
+            Body::Quiesce(Quiesce::Request { last, .. }) => *last,
+            // A follower stops for this too, but may start again.
             Body::Append { prev, .. }
                 if self.term <= message.term && self.log.contradicts_committed(*prev) =>
             {
@@ -51,16 +51,30 @@ impl<C: TypeConfig> Engine<C> {
             return self.disown_store(leader, missed);
         }
         self.contradicted_at = Some(missed);
+        self.stop_for_conflict(now, history_conflict(missed));
+    }
+
+    /// Stops once the hard state is durable. It has the commit index, so that a restarted node cannot let a leader overwrite those entries.
+    #[cold]
+    pub(super) fn stop_for_conflict(&mut self, now: Instant, details: String) {
+        self.mark_dirty();
+        self.step_down(now);
+        self.conflict = Some(details.into());
         self.writes.stage_hard_state();
     }
 
-    /// Panics once a conflict is durable, as a follower does for one. Until then, the node neither campaigns nor handles messages.
+    /// The details of the conflict of histories for which this node stops.
+    pub(crate) fn conflict(&self) -> Option<&str> {
+        self.conflict.as_deref()
+    }
+
+    /// Panics once a conflict is durable. Until then, the node neither campaigns nor handles messages.
     #[inline]
-    pub(super) fn stop_if_contradicted(&self) {
-        if let Some(missed) = self.contradicted_at
+    pub(super) fn stop_if_in_conflict(&self) {
+        if let Some(details) = &self.conflict
             && self.writes.is_done(self.writes.of_hard_state())
         {
-            panic!("{}", history_conflict(missed));
+            panic!("{details}");
         }
     }
 }

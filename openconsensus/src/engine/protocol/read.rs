@@ -129,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_read_request(&mut self, now: Instant, from: C::NodeId, read: u64, by_lease: bool) {
         let deadline = now + millis(self.config.tuning.read_timeout_ms);
         let requester = Requester::Peer { peer: from, id: read };
-        let Some((leader, mut cx)) = self.leading() else { return self.on_inherited_request(from, read) };
+        let Some((leader, mut cx)) = self.leading() else { return };
         leader.expedite_commit(from, cx.log.committed());
         // Ignore a retransmission. The original also arrived after the peer's reads began, so its response serves them.
         if leader.reads.iter().all(|read| read.requester != requester) {
@@ -170,9 +170,6 @@ impl<C: TypeConfig> Engine<C> {
     /// Completes the reads of request `id` and of all earlier requests. A response that may have come from the lease
     /// completes only lease reads.
     pub(super) fn on_read_response(&mut self, id: u64, index: Index) {
-        if let Some((leader, mut cx)) = self.leading() {
-            return leader.on_inherited(&mut cx, id, index);
-        }
         let requested = self.reads.iter().find(|read| read.sent == Some(id));
         let Some(by_lease) = requested.map(|read| read.by_lease) else { return };
         let is_covered =

@@ -3,28 +3,32 @@
 use std::time::Instant;
 
 use crate::engine::{Engine, Role};
-use crate::message::signal::Signal;
-use crate::message::{AppendResult, Body, Message, Redacted, Rest};
-use crate::types::TypeConfig;
+use crate::message::rules::TermRule;
+use crate::message::{AppendResult, Body, Message, Quiesce, Redacted};
+use crate::types::{Term, TypeConfig};
 
 use super::leader::Requester;
-use super::membership::NO_CAMPAIGN;
 
 impl<C: TypeConfig> Engine<C> {
     /// Validates a message, applies the rules for terms, and dispatches it to its handler.
     #[inline(always)]
     pub(super) fn on_message(&mut self, now: Instant, from: C::NodeId, message: Message<C>) {
-        if from == self.id || self.contradicted_at.is_some() {
+        if from == self.id || self.conflict.is_some() {
             return;
         }
-        if !message.is_possible(self.term) {
-            return self.reject_impossible(now, from, message.recipient, &Redacted(&message));
+        if let Err(reason) = message.check(self.term) {
+            return self.reject_impossible(now, from, message.recipient, reason, &Redacted(&message));
         }
+        let rules = message.body.rules();
         match message.body {
-            Body::IdentityRequest { .. } | Body::IdentityResponse { .. } => {
-                return self.on_identity_message(now, from, &message);
+            // Any node handles these, whatever the sender's cluster.
+            Body::IdentityRequest { request_id, .. } => {
+                return self.on_identity_request(now, from, request_id, message.recipient);
             }
-            ref body if !self.accepts(now, message.recipient, body.is_from_leader_or_candidate()) => {
+            Body::IdentityResponse { request_id, ref who, .. } => {
+                return self.on_identity_response(now, from, request_id, **who, message.recipient);
+            }
+            _ if !self.accepts(now, message.recipient, rules.is_from_leader_or_candidate) => {
                 return self.reject_misaddressed(now, from, &message);
             }
             _ => {}
@@ -32,38 +36,11 @@ impl<C: TypeConfig> Engine<C> {
         if let Some(missed) = self.missed_entry(&message) {
             return self.on_missed_entry(now, from, missed);
         }
-        if self.contradicts_role(from, &message) {
-            return self.reject_impossible(now, from, message.recipient, &Redacted(&message));
+        if let Some(reason) = self.contradiction_of_role(from, &message) {
+            return self.reject_impossible(now, from, message.recipient, reason, &Redacted(&message));
         }
-        let signal = Signal::of(&message.body);
-        match signal {
-            Some(Signal::TrialVote { .. }) if self.ignores_trial(now, from) => return,
-            Some(Signal::TrialVoteResponse { id }) => {
-                return self.on_trial_response(now, from, message.term, id);
-            }
-            Some(Signal::AdditionDiscarded { last }) => return self.on_discarded(last),
-            _ => {}
-        }
-        // Vote requests have their own rules for terms: a node that cannot reach a healthy leader must not depose it.
-        if let Body::VoteRequest { kind, campaign, last } = message.body {
-            return self.on_vote_request(now, from, message.term, kind, campaign, last);
-        }
-        // A removal notice ignores terms: the removed node's term may be far ahead of the cluster's.
-        if let Body::Removed { campaign, membership } = message.body {
-            return self.on_removed(now, from, campaign, membership);
-        }
-        // A learner never campaigns, so this is the only occasion to notify it of its removal.
-        if let Body::Rest(Rest::REMOVAL_QUERY) = message.body {
-            self.notify_if_removed(from, NO_CAMPAIGN);
-        }
-        if message.term < self.term {
-            return self.on_stale_message(from, &message);
-        }
-        if self.term < message.term {
-            if !self.may_raise_term(from, &message.body) {
-                return;
-            }
-            self.become_follower(now, message.term);
+        if message.term != self.term && !self.enter_term(now, from, message.term, rules.term) {
+            return;
         }
         if let Body::Append { entries, .. } = &message.body
             && entries.has_memberships()
@@ -74,150 +51,59 @@ impl<C: TypeConfig> Engine<C> {
                 return;
             }
         }
-        match signal {
-            Some(signal) => self.on_signal(now, from, signal),
-            None => self.on_current_message(now, from, message.body),
-        }
+        self.on_body(now, from, message.term, message.body);
     }
 
-    /// Any node handles these, whatever the sender's cluster and term.
-    fn on_identity_message(&mut self, now: Instant, from: C::NodeId, message: &Message<C>) {
-        let recipient = message.recipient;
-        match (Signal::of(&message.body), &message.body) {
-            (Some(Signal::SupportProbe { id }), _) => {
-                self.on_identity_request(now, from, id, recipient, true)
+    /// Applies `rule` to a message of another `term` than this node's. Returns whether to handle the message.
+    fn enter_term(&mut self, now: Instant, from: C::NodeId, term: Term, rule: TermRule) -> bool {
+        match rule {
+            TermRule::Handler => return true,
+            TermRule::Asserting if term < self.term => {
+                self.send(from, Body::AppendResponse { result: AppendResult::StaleTerm });
             }
-            (Some(Signal::SupportLacking { id, who }), _) => {
-                self.on_identity_response(now, from, id, who, recipient, false)
+            TermRule::Member if !self.log.membership().is_member(from) => {}
+            TermRule::Leader | TermRule::Asserting | TermRule::Member => {
+                if self.term < term {
+                    self.become_follower(now, term);
+                }
             }
-            (_, Body::IdentityRequest { question }) => {
-                self.on_identity_request(now, from, *question, recipient, false)
-            }
-            (_, Body::IdentityResponse { question, who }) => {
-                self.on_identity_response(now, from, *question, *who, recipient, true)
-            }
-            _ => {}
         }
+        term == self.term
     }
 
-    fn on_signal(&mut self, now: Instant, from: C::NodeId, signal: Signal<C>) {
-        match signal {
-            Signal::Report(report) => self.on_health_report(now, from, report),
-            Signal::SpeedRequest { needs_fixed_time } => self.on_speed_request(now, from, needs_fixed_time),
-            Signal::Speed(speed) => self.policy.on_speed(from, speed),
-            Signal::Retired => {}
-            Signal::TransferNotice(answer) => self.on_transfer_notice(now, from, &answer),
-            Signal::WriteRejected { number, error } => self.on_write_rejected(number, *error),
-            Signal::Claim { preferred: Some(_), .. } => {
-                let Some((leader, cx)) = self.leading() else { return };
-                let may_change = leader.may_change(&cx, None).is_ok() && self.joining.is_none();
-                self.on_priority_request(now, from, may_change);
-            }
-            Signal::Claim { preferred: None, .. } => self.reconsider(now, Some(from)),
-            // These are the driver's, or ignore terms.
-            Signal::ComparisonPoll
-            | Signal::AdditionDiscarded { .. }
-            | Signal::SupportProbe { .. }
-            | Signal::SupportLacking { .. }
-            | Signal::TrialVote { .. }
-            | Signal::TrialVoteResponse { .. } => {}
-        }
-    }
-
-    /// Whether a message of the current term contradicts what this node knows of the leader. Either it acknowledges
-    /// entries that this leader never had, or a non-member claims to lead while another leader is known.
-    fn contradicts_role(&self, from: C::NodeId, message: &Message<C>) -> bool {
+    /// How a message of the current term contradicts what this node knows of the leader, if it does.
+    #[inline(always)]
+    fn contradiction_of_role(&self, from: C::NodeId, message: &Message<C>) -> Option<&'static str> {
         if message.term != self.term {
-            return false;
+            return None;
         }
         match (&self.role, &message.body) {
             (Role::Leader(_), Body::AppendResponse { result: AppendResult::Matched { matched } }) => {
-                self.log.last().index < *matched
+                (self.log.last().index < *matched)
+                    .then_some("it acknowledges entries that this leader never had")
             }
             (
                 _,
                 Body::Append { .. }
                 | Body::Heartbeat { .. }
                 | Body::Commit { .. }
-                | Body::Rest(Rest::Offered { .. }),
-            ) => self.leader().is_some_and(|leader| leader != from) && !self.log.membership().is_member(from),
-            _ => false,
-        }
-    }
-
-    /// Whether this node adopts the later term of a message. It always does from a leader, which has won an election.
-    /// For other messages the sender must be a member, so that a removed node cannot depose the leader.
-    fn may_raise_term(&self, from: C::NodeId, body: &Body<C>) -> bool {
-        match body {
-            Body::Append { .. }
-            | Body::Heartbeat { .. }
-            | Body::Commit { .. }
-            | Body::TimeoutNow
-            | Body::Rest(Rest::Offered { .. }) => true,
-            Body::VoteRequest { .. }
-            | Body::VoteResponse { .. }
-            | Body::AppendResponse { .. }
-            | Body::HeartbeatResponse { .. }
-            | Body::ReadRequest { .. }
-            | Body::ReadResponse { .. }
-            | Body::WriteRequest { .. }
-            | Body::WriteResponse { .. }
-            | Body::ChangeRequest { .. }
-            | Body::ChangeResponse { .. }
-            | Body::TimeoutNowDeclined
-            | Body::TransferRequest { .. }
-            | Body::TransferResponse { .. }
-            | Body::Rest(_) => self.log.membership().is_member(from),
-            Body::Removed { .. }
-            | Body::IdentityRequest { .. }
-            | Body::IdentityResponse { .. }
-            | Body::Compare(_) => false,
-        }
-    }
-
-    /// Tells a deposed leader of the later term, or it might never step down (Raft paper, 5.1). Drops other stale
-    /// messages.
-    fn on_stale_message(&mut self, from: C::NodeId, message: &Message<C>) {
-        match message.body {
-            Body::Append { .. } | Body::Heartbeat { .. } | Body::Rest(Rest::Offered { .. }) => {
-                self.send(from, Body::AppendResponse { result: AppendResult::StaleTerm });
+                | Body::Quiesce(Quiesce::Request { .. }),
+            ) => {
+                let is_rival = self.leader().is_some_and(|leader| leader != from)
+                    && !self.log.membership().is_member(from);
+                is_rival.then_some("its sender is no member, and another node leads in its term")
             }
-            Body::VoteRequest { .. }
-            | Body::VoteResponse { .. }
-            | Body::AppendResponse { .. }
-            | Body::HeartbeatResponse { .. }
-            | Body::Commit { .. }
-            | Body::ReadRequest { .. }
-            | Body::ReadResponse { .. }
-            | Body::WriteRequest { .. }
-            | Body::WriteResponse { .. }
-            | Body::ChangeRequest { .. }
-            | Body::ChangeResponse { .. }
-            | Body::TimeoutNow
-            | Body::TimeoutNowDeclined
-            | Body::TransferRequest { .. }
-            | Body::TransferResponse { .. }
-            | Body::IdentityRequest { .. }
-            | Body::IdentityResponse { .. }
-            | Body::Removed { .. }
-            | Body::Rest(_)
-            | Body::Compare(_) => {}
+            _ => None,
         }
     }
 
+    /// The messages of replication, reads and writes. `term` is the current one, unless the message's rule is `Handler`.
     #[inline(always)]
-    fn on_current_message(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
+    fn on_body(&mut self, now: Instant, from: C::NodeId, term: Term, body: Body<C>) {
         match body {
-            Body::VoteRequest { .. }
-            | Body::Removed { .. }
-            | Body::IdentityRequest { .. }
-            | Body::IdentityResponse { .. }
-            | Body::Compare(_) => {}
-            Body::VoteResponse { kind, campaign, granted } => {
-                self.on_vote_response(now, from, kind, campaign, granted);
-            }
             Body::Append { prev, entries, commit } => self.on_append(now, from, prev, entries, commit),
-            Body::Heartbeat { round, commit, matched } => {
+            Body::Heartbeat { round, commit, matched, forfeited_ms } => {
+                self.adopt_forfeit(forfeited_ms);
                 self.on_heartbeat(now, from, round, commit, matched);
             }
             Body::Commit { commit } => self.on_commit(now, from, commit),
@@ -226,9 +112,10 @@ impl<C: TypeConfig> Engine<C> {
                     leader.on_append_response(&mut cx, now, from, result);
                 }
             }
-            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms } => {
+            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms, wall } => {
                 if let Some((leader, cx)) = self.leading() {
                     leader.on_heartbeat_response(&cx, from, round, promise_ms, election_timeout_ms);
+                    self.on_voter_clock(from, round, wall);
                 } else {
                     self.on_late_heartbeat_response(now);
                 }
@@ -241,6 +128,22 @@ impl<C: TypeConfig> Engine<C> {
                 self.on_write_request(now, from, process, number, condition, commands);
             }
             Body::WriteResponse { number, answer } => self.on_write_response(now, number, answer),
+            Body::Quiesce(message) => self.on_quiesce_message(now, from, message),
+            body => self.dispatch_rare(now, from, term, body),
+        }
+    }
+
+    /// All other messages. This match has no wildcard, so a new message does not compile without a handler.
+    #[inline(never)]
+    fn dispatch_rare(&mut self, now: Instant, from: C::NodeId, term: Term, body: Body<C>) {
+        match body {
+            Body::VoteRequest { kind, campaign, last } => {
+                self.on_vote_request(now, from, term, kind, campaign, last)
+            }
+            Body::VoteResponse { kind, campaign, granted, clock } => {
+                self.on_vote_response(now, from, kind, campaign, granted, clock.as_deref());
+            }
+            Body::WriteRejected { number, rejection } => self.on_write_rejected(now, number, *rejection),
             Body::ChangeRequest { process, number, change, expected } => {
                 if self.is_new_request(from, process, number) {
                     self.request_change(now, Requester::Peer { peer: from, id: number }, *change, expected);
@@ -249,34 +152,66 @@ impl<C: TypeConfig> Engine<C> {
             Body::ChangeResponse { number, answer } => self.on_change_response(number, answer),
             Body::TimeoutNow => self.on_timeout_now(now, from),
             Body::TimeoutNowDeclined => self.on_timeout_now_declined(now, from),
-            Body::TransferRequest { target, .. } if self.leader() == Some(from) => {
-                self.on_invitation(now, target)
-            }
             Body::TransferRequest { transfer, target } => {
                 if let Some((leader, mut cx)) = self.leading() {
                     leader.on_transfer_request(&mut cx, now, from, transfer, target);
                 }
             }
             Body::TransferResponse { transfer, answer } => self.on_transfer_response(from, transfer, answer),
-            Body::Rest(message) => self.on_quiesce_message(now, from, message),
+            Body::TransferBegun { target } => self.on_transfer_notice(now, from, Some(target)),
+            Body::TransferAborted => self.on_transfer_notice(now, from, None),
+            Body::TransferDrained => self.on_transfer_drained(from),
+            Body::TrialInvitation { is_to_lead } => self.on_invitation(now, from, is_to_lead),
+            Body::TrialRequest { trial } => {
+                if !self.ignores_trial(now, from) {
+                    self.send(from, Body::TrialResponse { trial });
+                }
+            }
+            Body::TrialResponse { trial } => self.on_trial_response(now, from, term, trial),
+            Body::LeadershipClaim { is_by_priority: true } => {
+                let Some((leader, cx)) = self.leading() else { return };
+                let may_change = leader.may_change(&cx, None).is_ok() && self.joining.is_none();
+                self.on_priority_request(now, from, may_change);
+            }
+            Body::LeadershipClaim { is_by_priority: false } => self.reconsider(now, Some(from)),
+            Body::CommitQuery { request_id } => self.on_commit_query(from, request_id),
+            Body::CommitQueryResponse { request_id, index } => {
+                if let Some((leader, mut cx)) = self.leading() {
+                    leader.on_inherited(&mut cx, request_id, index);
+                }
+            }
+            Body::Health(report) => self.record_report(now, from, *report),
+            Body::NeededEntries { after } => self.on_needed_entries(now, from, after),
+            Body::SpeedRequest { needs_fixed_time } => self.on_speed_request(now, from, needs_fixed_time),
+            Body::Speed(speed) => self.policy.on_speed(from, speed),
+            Body::RemovalQuery => self.notify_if_removed(from, None),
+            Body::Removed { campaign, membership } => self.on_removed(now, from, campaign, membership),
+            Body::AdditionDiscarded { last } => self.on_discarded(last),
+            // These are the driver's, the host's, or a later release's.
+            Body::Compare(_) | Body::Host(_) | Body::Unknown => {}
+            // These have been handled.
+            Body::IdentityRequest { .. } | Body::IdentityResponse { .. } | Body::Quiesce(_) => {}
+            Body::Append { .. } | Body::AppendResponse { .. } | Body::Commit { .. } => {}
+            Body::Heartbeat { .. } | Body::HeartbeatResponse { .. } => {}
+            Body::ReadRequest { .. } | Body::ReadResponse { .. } => {}
+            Body::WriteRequest { .. } | Body::WriteResponse { .. } => {}
         }
     }
 
-    fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, message: Rest) {
+    fn on_quiesce_message(&mut self, now: Instant, from: C::NodeId, message: Quiesce) {
         match message {
-            Rest::Offered { round, last } => self.on_quiesce_request(now, from, round, last),
-            Rest::Begun { round, last } => {
+            Quiesce::Request { round, last } => self.on_quiesce_request(now, from, round, last),
+            Quiesce::Ack { round, last } => {
                 if let Some((leader, cx)) = self.leading() {
                     leader.on_heartbeat_response(&cx, from, round, 0, 0);
                 }
                 self.note_acceptance(now, from, round, last);
             }
-            Rest::Over => {
+            Quiesce::Wake => {
                 if let Some((leader, mut cx)) = self.leading() {
                     leader.on_awake(&mut cx, from);
                 }
             }
-            Rest::Beat { .. } => {}
         }
     }
 }

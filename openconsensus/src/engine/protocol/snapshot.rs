@@ -20,9 +20,6 @@ use backoff::Backoff;
 use install::Installing;
 use on_demand::OnDemand;
 
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::snapshot";
-
 /// The node's current snapshot, and any build or installation in progress.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Snapshots<C: TypeConfig> {
@@ -293,7 +290,7 @@ impl<C: TypeConfig> Engine<C> {
                     progress.probe();
                     if has_all {
                         tracing::warn!(
-                            name: "raft.snapshot.outdated", target: TARGET, node = %self.id, %peer, installed, purged,
+                            name: "raft.snapshot.outdated", node = %self.id, %peer, installed, purged,
                             "the entries after the peer's new snapshot exceeded log_hold_bytes_max or log_hold_entries_max, \
                              so it needs another snapshot; raise the limit if this repeats"
                         );

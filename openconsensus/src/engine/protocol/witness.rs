@@ -24,11 +24,11 @@ impl<C: TypeConfig> Engine<C> {
             || self.forwarding_target().is_some_and(|leader| self.log.membership().is_witness(leader))
     }
 
-    /// What a witness, a diverged node, or one [whose clock is ahead](Self::is_clock_ahead), adds to its election timeouts, so that those of the other
+    /// What a witness or a diverged node adds to its election timeouts, so that those of the other
     /// voters expire first.
     #[inline]
     pub(super) fn election_handicap(&self) -> Duration {
-        if !self.is_witness() && !self.has_diverged() && !self.is_clock_ahead() {
+        if !self.is_witness() && !self.has_diverged() {
             return Duration::ZERO;
         }
         millis(self.config.election_timeout_ms_max() - self.config.election_timeout_ms)

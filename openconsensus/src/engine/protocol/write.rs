@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::engine::{Engine, Reply, RequestId, Role, WriteHold};
-use crate::message::{Body, WriteAnswer};
+use crate::message::{Body, WriteResult};
 use crate::types::{Commands, Condition, LogId, TypeConfig};
 
 use super::leader::Requester;
@@ -83,7 +83,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.may_miss_first_attempt(&commands) {
             return match requester {
                 Requester::Local(request) => self.reply(request, Reply::NotLeader { leader: None }),
-                Requester::Peer { .. } => self.respond_to_write(requester, WriteAnswer::NotLeader),
+                Requester::Peer { .. } => self.respond_to_write(requester, WriteResult::NotLeader),
             };
         }
         let is_forwarded = matches!(requester, Requester::Peer { .. });
@@ -93,7 +93,7 @@ impl<C: TypeConfig> Engine<C> {
             self.hold()
         };
         let answer = if is_forwarded && hold == Some(WriteHold::Founding) {
-            WriteAnswer::NotLeader
+            WriteResult::NotLeader
         } else {
             self.append_commands(commands, hold)
         };
@@ -114,12 +114,12 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Appends client commands, if this node is the leader, accepts writes, and their precondition holds.
-    fn append_commands(&mut self, commands: Commands<C>, hold: Option<WriteHold>) -> WriteAnswer {
+    fn append_commands(&mut self, commands: Commands<C>, hold: Option<WriteHold>) -> WriteResult {
         if let Some(WriteHold::Uncommitted { bytes }) = hold {
-            return WriteAnswer::Busy { bytes, limit: self.config.uncommitted_bytes_max };
+            return WriteResult::Busy { bytes, limit: self.config.uncommitted_bytes_max };
         }
         let Some((_, mut cx)) = self.leading().filter(|_| hold != Some(WriteHold::Transfer)) else {
-            return WriteAnswer::NotLeader;
+            return WriteResult::NotLeader;
         };
         let (term, last) = (cx.term, cx.log.last().index);
         let is_satisfied = match commands.condition() {
@@ -128,27 +128,27 @@ impl<C: TypeConfig> Engine<C> {
             Some(Condition::NothingAfter(index)) => last <= index,
         };
         if !is_satisfied {
-            return WriteAnswer::Outdated { term, last };
+            return WriteResult::Outdated { term, last };
         }
         cx.counters.commands_appended += commands.len() as u64;
         cx.append(commands.into_payloads());
-        WriteAnswer::Appended { first: LogId { term, index: last + 1 } }
+        WriteResult::Appended { first: LogId { term, index: last + 1 } }
     }
 
     #[inline]
-    pub(in crate::engine) fn respond_to_write(&mut self, requester: Requester<C>, answer: WriteAnswer) {
+    pub(in crate::engine) fn respond_to_write(&mut self, requester: Requester<C>, answer: WriteResult) {
         match requester {
             Requester::Local(request) => self.reply_to_write(request, answer),
             Requester::Peer { peer, id: number } => self.send(peer, Body::WriteResponse { number, answer }),
         }
     }
 
-    pub(super) fn reply_to_write(&mut self, request: RequestId, answer: WriteAnswer) {
+    pub(super) fn reply_to_write(&mut self, request: RequestId, answer: WriteResult) {
         let reply = match answer {
-            WriteAnswer::Appended { first } => Reply::Appended { first },
-            WriteAnswer::Busy { bytes, limit } => Reply::Busy { bytes, limit },
-            WriteAnswer::Outdated { term, last } => Reply::Outdated { term, last },
-            WriteAnswer::NotLeader => Reply::NotLeader { leader: self.next_leader_hint() },
+            WriteResult::Appended { first } => Reply::Appended { first },
+            WriteResult::Busy { bytes, limit } => Reply::Busy { bytes, limit },
+            WriteResult::Outdated { term, last } => Reply::Outdated { term, last },
+            WriteResult::NotLeader => Reply::NotLeader { leader: self.next_leader_hint() },
         };
         self.reply(request, reply);
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::engine::condition::View;
 use crate::engine::{Engine, Reply};
-use crate::error::ChangeMembershipError;
+use crate::message::WriteRejection;
 use crate::types::{Index, Membership, TypeConfig};
 
 use super::leader::{Context, Leader, Requester};
@@ -103,7 +103,7 @@ impl<C: TypeConfig> Engine<C> {
         match requester {
             Requester::Local(request) => self.reply(request, Reply::ZonesUnavailable { reason }),
             Requester::Peer { peer, id } => {
-                self.reject_forwarded_write(peer, id, ChangeMembershipError::Placement { reason })
+                self.reject_forwarded_write(peer, id, WriteRejection::ZonesUnavailable { reason })
             }
         }
     }

@@ -11,15 +11,14 @@ use crate::engine::Input;
 /// The failure detector between hosts, on which quiesced nodes rely. A Multi-Raft driver keeps one per host:
 ///
 /// * When a node quiesces, call [`rests`](Self::rests) for each peer in [`Engine::relies_on`](crate::engine::Engine::relies_on). Before each step of that node, step
-///   with [`Input::LeaderLives`] and the time from [`heard`](Self::heard). When it wakes, call [`wakes`](Self::wakes).
-/// * At each heartbeat interval, call [`tick`](Self::tick). Send a [`Rest::Beat`](crate::Rest::Beat) to the returned hosts, and wake
+///   with [`Input::LeaderHostHeartbeat`] and the time from [`heard`](Self::heard). When it wakes, call [`wakes`](Self::wakes).
+/// * At each heartbeat interval, call [`tick`](Self::tick). Send the returned hosts a heartbeat with a random id of this run, and wake
 ///   the returned nodes.
 /// * When a host heartbeat arrives, call [`receive`](Self::receive) and wake the returned nodes.
 ///
 /// A host then sends one message per interval to each other host, however many groups they share.
-#[doc(alias = "HostHeartbeat")]
 #[derive(Clone, Debug)]
-pub struct Beats<C: TypeConfig> {
+pub struct HostHeartbeats<C: TypeConfig> {
     /// A host is considered down after this long without a heartbeat.
     timeout: Duration,
     ticked_at: Instant,
@@ -38,7 +37,7 @@ struct Watched<C: TypeConfig> {
     groups: BTreeSet<GroupId>,
 }
 
-/// The work that results from a [`tick`](Beats::tick).
+/// The work that results from a [`tick`](HostHeartbeats::tick).
 #[derive(Clone, Debug)]
 pub struct Tick<C: TypeConfig> {
     /// The hosts to send a heartbeat to, with their addresses.
@@ -59,7 +58,7 @@ pub struct Silent<C: TypeConfig> {
     pub heard_at: Instant,
 }
 
-impl<C: TypeConfig> Beats<C> {
+impl<C: TypeConfig> HostHeartbeats<C> {
     /// A detector that considers a host dead after `timeout` without a heartbeat. Use the minimum election timeout.
     pub fn new(timeout: Duration, now: Instant) -> Self {
         Self { timeout, ticked_at: now, hosts: BTreeMap::new() }
@@ -135,8 +134,8 @@ mod tests {
     }
 
     /// Nodes of groups 7 and 8 rely on host 2, that of group 8 also on host 3.
-    fn beats() -> Beats<U64> {
-        let mut beats = Beats::new(TIMEOUT, at(0));
+    fn beats() -> HostHeartbeats<U64> {
+        let mut beats = HostHeartbeats::new(TIMEOUT, at(0));
         for (group, host) in [(7, 2), (8, 2), (8, 3)] {
             beats.rests(at(0), group, host, &());
         }
@@ -161,7 +160,7 @@ mod tests {
 
     #[test]
     fn longest_timeout_never_expires() {
-        let mut beats = Beats::<U64>::new(Duration::MAX, at(0));
+        let mut beats = HostHeartbeats::<U64>::new(Duration::MAX, at(0));
         beats.rests(at(0), 7, 2, &());
         assert!(beats.tick(at(1 << 40)).silent.is_empty());
     }

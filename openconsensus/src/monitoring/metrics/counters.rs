@@ -6,6 +6,7 @@ use crate::types::TypeConfig;
 /// Event counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Counters {
     /// Elections that this node started, pre-votes not counted.
     pub elections_started: u64,
@@ -58,6 +59,7 @@ pub struct Counters {
 /// Messages by their kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct MessageCounters {
     /// Requests for votes and pre-votes.
     pub vote_requests: u64,
@@ -100,7 +102,11 @@ pub struct MessageCounters {
     /// Their responses.
     pub identity_responses: u64,
     /// Quiescence messages.
-    pub rests: u64,
+    pub quiescence: u64,
+    /// Health reports.
+    pub health_reports: u64,
+    /// All other messages, such as those of trial elections and comparisons.
+    pub others: u64,
     /// Entries in all appends.
     pub entries: u64,
     /// Bytes of all messages, as limits count them: 64 for a message, and its entries.
@@ -123,10 +129,9 @@ impl MessageCounters {
             Body::HeartbeatResponse { .. } => &mut self.heartbeat_responses,
             Body::Commit { .. } => &mut self.commits,
             Body::ReadRequest { .. } => &mut self.read_requests,
-            body @ Body::ReadResponse { .. } if body.is_about_health() => return,
             Body::ReadResponse { .. } => &mut self.read_responses,
             Body::WriteRequest { .. } => &mut self.write_requests,
-            Body::WriteResponse { .. } => &mut self.write_responses,
+            Body::WriteResponse { .. } | Body::WriteRejected { .. } => &mut self.write_responses,
             Body::ChangeRequest { .. } => &mut self.change_requests,
             Body::ChangeResponse { .. } => &mut self.change_responses,
             Body::TimeoutNow => &mut self.timeout_nows,
@@ -136,14 +141,15 @@ impl MessageCounters {
             Body::Removed { .. } => &mut self.removals,
             Body::IdentityRequest { .. } => &mut self.identity_requests,
             Body::IdentityResponse { .. } => &mut self.identity_responses,
-            Body::Rest(_) => &mut self.rests,
-            Body::Compare(_) => return,
+            Body::Quiesce(_) => &mut self.quiescence,
+            Body::Health(_) => &mut self.health_reports,
+            _ => &mut self.others,
         };
         *kind += 1;
     }
 
     /// The counts of messages by the name of their kind.
-    pub fn by_kind(&self) -> [(&'static str, u64); 21] {
+    pub fn by_kind(&self) -> [(&'static str, u64); 23] {
         let Self {
             vote_requests,
             vote_responses,
@@ -165,7 +171,9 @@ impl MessageCounters {
             removals,
             identity_requests,
             identity_responses,
-            rests,
+            quiescence,
+            health_reports,
+            others,
             entries: _,
             bytes: _,
         } = *self;
@@ -190,7 +198,9 @@ impl MessageCounters {
             ("removed", removals),
             ("identity_request", identity_requests),
             ("identity_response", identity_responses),
-            ("rest", rests),
+            ("quiescence", quiescence),
+            ("health_report", health_reports),
+            ("other", others),
         ]
     }
 

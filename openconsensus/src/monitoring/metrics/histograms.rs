@@ -13,6 +13,7 @@ use super::histogram::Histogram;
 /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct Histograms {
     /// Writes submitted to this node as leader.
     pub writes: WriteTimes,
@@ -29,6 +30,7 @@ pub struct Histograms {
 /// A batch is timed from its first command's arrival to its last command's completion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct WriteTimes {
     /// From the call to the leader's append, including backpressure.
     pub queued: Arc<Histogram>,
@@ -45,17 +47,19 @@ pub struct WriteTimes {
 /// The latency of successful reads, from the call until the read index is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct ReadTimes {
     /// Calls of [`Raft::read`](crate::Raft::read).
     pub by_round: Arc<Histogram>,
     /// Reads with [`Freshness::LatestByLease`](crate::Freshness::LatestByLease), including those that fell back to a
-    /// heartbeat round. [`reads_by_lease`](crate::Counters::reads_by_lease) counts the others.
+    /// heartbeat round. [`reads_by_lease`](crate::monitoring::Counters::reads_by_lease) counts the others.
     pub by_lease: Arc<Histogram>,
 }
 
 /// The latency of log storage calls, including the fsync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct DiskTimes {
     /// Saving the hard state.
     pub save_hard_state: Arc<Histogram>,
@@ -74,6 +78,7 @@ pub struct DiskTimes {
 /// Calls of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct ApplyTimes {
     /// The duration of a call, including responding to the writers.
     pub call: Arc<Histogram>,

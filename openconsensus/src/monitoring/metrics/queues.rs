@@ -3,6 +3,7 @@
 /// A node's queue sizes. Each stays within its limit, unless a single item exceeds it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub struct QueueMetrics {
     /// Bytes of writes in flight; limit `uncommitted_bytes_max`.
     pub admitted_bytes: u64,
@@ -16,9 +17,7 @@ pub struct QueueMetrics {
     /// Bytes queued for the state machine; limit `apply_bytes_max`.
     pub apply_backlog_bytes: u64,
     /// Pending reads.
-    #[doc(alias = "pending_reads")]
-    pub reads_under_way: u64,
+    pub pending_reads: u64,
     /// Pending administrative requests.
-    #[doc(alias = "pending_requests")]
-    pub requests_under_way: u64,
+    pub pending_requests: u64,
 }

@@ -19,8 +19,6 @@ pub(super) const WINDOW_BYTES: u64 = 8 << 20;
 /// Dropping it ends the install's stream with an error at the first missing chunk.
 pub(super) struct Chunks {
     buffer: Arc<Mutex<Buffer>>,
-    /// Whether the sender has version 3. An older one sends a chunk once the install has read all before it.
-    pub(super) is_pipelined: bool,
 }
 
 #[derive(Default)]
@@ -37,9 +35,9 @@ struct Buffer {
 
 impl Chunks {
     /// Also returns the stream for the install.
-    pub(super) fn new(is_pipelined: bool) -> (Self, SnapshotStream) {
+    pub(super) fn new() -> (Self, SnapshotStream) {
         let buffer = Arc::<Mutex<Buffer>>::default();
-        let chunks = Self { buffer: buffer.clone(), is_pipelined };
+        let chunks = Self { buffer: buffer.clone() };
         (chunks, snapshot_stream(stream::poll_fn(move |cx| lock(&buffer).poll_read(cx))))
     }
 
@@ -59,7 +57,6 @@ impl Chunks {
     /// Chunks must begin before this offset.
     pub(super) fn window_end(&self) -> u64 {
         match lock(&self.buffer).read_bytes {
-            read if !self.is_pipelined => read + 1,
             // The install may be queued, along with those of many other groups.
             0 => 2 * FIRST_CHUNK_BYTES as u64,
             read => read + WINDOW_BYTES,

@@ -25,7 +25,7 @@ use crate::wire::byte_form::ByteForm;
 
 use super::ByteTransport;
 use super::own_address::{OwnAddress, request_in};
-use super::wire::{Header, Piece, Request, Response, VERSION_2_NUMBERS};
+use super::wire::{Header, Piece, Request, Response};
 
 /// The most calls in flight per lane. Under load a message waits for this fraction of a round trip.
 const CALLS_MAX: usize = 8;
@@ -168,12 +168,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         messages: Vec<Message<C>>,
         progress: &Mutex<Progress>,
     ) -> Result<Response, NetworkError> {
-        let on_wire = Position { number: VERSION_2_NUMBERS + position.number, ..position };
         let size = target.piece_bytes_max;
         let estimate = messages.iter().map(Message::size_bytes).sum::<u64>().min(size as u64) as usize;
         let put = |out: &mut Vec<u8>| Field::<C, K, _>::put(&messages, out);
         let (request, batch_bytes) =
-            Request::encode_batch(&target.header, on_wire, estimate, put).map_err(aborted)?;
+            Request::encode_batch(&target.header, position, estimate, put).map_err(aborted)?;
         if batch_bytes <= size {
             lock(progress).on_last_call(position);
             return self.call_encoded(target, request).await;
@@ -184,7 +183,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         let request = |number: usize| {
             let data = batch.slice(number * size..batch.len().min((number + 1) * size));
             let piece = Piece { offset: (number * size) as u64, is_last: number == last, data };
-            Request::Messages(on_wire, piece)
+            Request::Messages(position, piece)
         };
         let (mut next, mut width, mut fastest) = (0, 1, self.timeout / ROUNDS_PER_TIMEOUT / 2);
         while next < last {
@@ -197,13 +196,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
             if now - began <= 2 * fastest {
                 width = PIECES_MAX.min(2 * width);
             }
-            for response in responses {
-                match response {
-                    Response::Stored => {}
-                    // A peer of version 1 needs them in order.
-                    Response::Ready => width = 1,
-                    response => return Err(error_of(response)),
-                }
+            if let Some(response) = responses.into_iter().find(|response| *response != Response::Stored) {
+                return Err(error_of(response));
             }
             next = end;
             lock(progress).at = now;

@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use super::inbound::LANES_MAX;
 use super::uploads::UPLOADS_MAX;
 use super::*;
-use crate::driver::fakes::{FakeRuntime, entries};
+use crate::driver::fakes::FakeRuntime;
 use crate::error::Fatal;
 use crate::message::Body;
 use crate::message::SnapshotMeta;
@@ -167,14 +167,15 @@ fn header() -> Header {
 
 /// A heartbeat whose term is `number`.
 fn batch(lane: u64, number: u64, preceding: u64) -> Request {
-    let body = Body::<U64>::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+    let body =
+        Body::<U64>::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
     let data = vec![Message::new(number, body)].to_bytes::<Codec>().unwrap().into();
     Request::Messages(Position { lane, number, preceding }, Piece { offset: 0, is_last: true, data })
 }
 
 /// The reply to a [`batch`], in term 7.
 fn reply() -> Bytes {
-    let body = Body::<U64>::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 };
+    let body = Body::<U64>::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None };
     vec![Message::new(7, body)].to_bytes::<Codec>().unwrap().into()
 }
 
@@ -293,35 +294,32 @@ fn incoming_lanes_are_bounded_and_expire() {
 fn abandoned_uploads_are_bounded_and_expire() {
     let fixture = Fixture::new();
     for id in 1..=UPLOADS_MAX as u128 {
-        assert_eq!(fixture.call(begin(id, 1)), Some(Response::Ready));
+        assert!(matches!(fixture.call(begin(id, 1)), Some(Response::Window(_))));
     }
     fixture.advance(14);
     fixture.assert_fails(begin(0, 1), "already receives");
-    assert_eq!(fixture.call(chunk(1, 0, false)), Some(Response::Ready));
+    assert!(matches!(fixture.call(chunk(1, 0, false)), Some(Response::Window(_))));
     fixture.advance(1);
     assert_eq!(fixture.runtime.tasks(), 1);
     fixture.assert_fails(chunk(2, 0, true), "expired");
     assert!(matches!(fixture.call(chunk(1, 1, true)), Some(Response::Done(_))));
-    assert_eq!(fixture.call(begin(0, 1)), Some(Response::Ready));
+    assert!(matches!(fixture.call(begin(0, 1)), Some(Response::Window(_))));
     drop(fixture.network);
     fixture.runtime.run();
     assert_eq!(fixture.runtime.tasks(), 0);
 }
 
 #[test]
-fn an_upload_buffers_one_chunk_and_allows_no_gap() {
+fn an_upload_allows_no_gap() {
     let fixture = Fixture::new();
-    fixture.call(begin(1, 0));
-    assert_eq!(fixture.call(chunk(1, 0, false)), None);
-    fixture.assert_fails(chunk(1, 1, false), "early");
     fixture.call(begin(2, 1));
     fixture.assert_fails(chunk(2, 1, true), "missing");
 }
 
 #[test]
-fn chunks_of_version_3_may_be_reordered_within_the_window() {
+fn chunks_may_be_reordered_within_the_window() {
     let fixture = Fixture::new();
-    let id = VERSION_3_IDS << 64;
+    let id = 7;
     let first = Some(Response::Window(32 << 10));
     assert_eq!(fixture.call(begin(id, 1)), first);
     for offset in [2, 1, 0] {
@@ -338,44 +336,12 @@ fn chunks_of_version_3_may_be_reordered_within_the_window() {
 }
 
 #[test]
-fn a_peer_before_version_3_gets_one_chunk_at_a_time() {
-    /// Takes a while, and hides the caller's version. Its network then rejects an early chunk.
-    struct Older(ByteNetwork<U64, Codec>, FakeRuntime);
-
-    impl ByteTransport<U64> for Older {
-        async fn call(&self, _: u64, (): &(), request: Vec<u8>) -> io::Result<Vec<u8>> {
-            self.1.sleep_until(self.1.now() + Duration::from_millis(1)).await;
-            let request = match Request::decode(request.into())?.1 {
-                Request::Begin(_, snapshot) => Request::Begin(1, snapshot),
-                Request::Chunk(_, piece) => Request::Chunk(1, piece),
-                request => request,
-            };
-            self.0.handle(request.encode(&header())).await
-        }
-
-        fn call_bytes_max(&self) -> u64 {
-            1100
-        }
-    }
-    let Fixture { runtime, network, .. } = Fixture::new();
-    let caller =
-        ByteNetwork::<U64, Codec>::new(runtime.clone(), Older(network, runtime.clone()), "test", 1, ());
-    let data = crate::snapshot_stream(futures::stream::iter([Ok(vec![7; 20_000].into())]));
-    let mut sending = Box::pin(caller.send_snapshot(2, &(), snapshot(1), data));
-    let ended = (0..100).find_map(|round_trips| {
-        runtime.advance(Duration::from_millis(1));
-        Some((round_trips, runtime.run_until(&mut sending)?))
-    });
-    assert!(matches!(ended, Some((20.., Ok(_)))), "{ended:?}");
-}
-
-#[test]
 fn pieces_may_be_reordered_and_repeated_but_not_missing() {
     let (fixture, data) = (Fixture::new(), reply());
     let piece = |lane, offset: usize| {
         let (is_last, end) = if offset == 3 { (true, data.len()) } else { (false, offset + 1) };
         let piece = Piece { offset: offset as u64, is_last, data: data.slice(offset..end) };
-        Request::Messages(Position { lane, number: VERSION_2_NUMBERS, preceding: 0 }, piece)
+        Request::Messages(Position { lane, number: 0, preceding: 0 }, piece)
     };
     for (lane, offset) in [(1, 0), (1, 2), (1, 1), (1, 2), (2, 0), (2, 2)] {
         assert_eq!(fixture.call(piece(lane, offset)), Some(Response::Stored));
@@ -386,19 +352,18 @@ fn pieces_may_be_reordered_and_repeated_but_not_missing() {
 }
 
 #[test]
-fn only_a_callable_caller_of_version_2_gets_replies_in_the_response() {
+fn only_a_callable_caller_gets_replies_in_the_response() {
     let fixture = Fixture::with(Fixed(Response::Ready, Arc::default()));
-    assert_eq!(fixture.call(batch(3, VERSION_2_NUMBERS, 0)), Some(Response::Ready));
+    assert_eq!(fixture.call(batch(3, 0, 0)), Some(Response::Ready));
     fixture.network.send(1, Some(&()), ByteForm::from_bytes::<Codec>(reply()).unwrap());
     fixture.runtime.run();
-    assert_eq!(fixture.call(batch(1, 1, 0)), Some(Response::Ready));
-    let mut waiting = fixture.network.handle(batch(2, VERSION_2_NUMBERS, 0).encode(&header()));
+    let mut waiting = fixture.network.handle(batch(2, 0, 0).encode(&header()));
     assert!(fixture.runtime.run_until(&mut waiting).is_none());
     fixture.network.send(1, Some(&()), ByteForm::from_bytes::<Codec>(reply()).unwrap());
     let expected = Response::Replies(Header { from: id(2), to: id(1), ..header() }.into(), reply());
     assert_eq!(fixture.runtime.run_until(waiting).unwrap().unwrap(), expected.encode());
     fixture.advance(1);
-    assert_eq!(fixture.call(batch(4, VERSION_2_NUMBERS, 0)), Some(Response::Ready));
+    assert_eq!(fixture.call(batch(4, 0, 0)), Some(Response::Ready));
 }
 
 #[test]
@@ -408,7 +373,7 @@ fn a_caller_gets_no_replies_for_the_member_of_another_cluster_with_its_id() {
     replies.iter_mut().for_each(|reply| reply.recipient.cluster = ClusterId::new(7));
     fixture.network.send(1, Some(&()), replies.clone());
     fixture.runtime.run();
-    let mut waiting = fixture.network.handle(batch(2, VERSION_2_NUMBERS, 0).encode(&header()));
+    let mut waiting = fixture.network.handle(batch(2, 0, 0).encode(&header()));
     assert!(fixture.runtime.run_until(&mut waiting).is_none());
     fixture.network.send(1, Some(&()), replies);
     fixture.advance(1);
@@ -435,17 +400,11 @@ fn replies_in_a_response_are_checked_like_a_call() {
 }
 
 #[test]
-fn a_peer_of_version_1_gets_one_piece_at_a_time() {
-    for (response, is_ordered) in [(Response::Ready, true), (Response::Stored, false)] {
-        let counts = Arc::<Mutex<_>>::default();
-        let fixture = Fixture::with(Fixed(response, counts.clone()));
-        let append = Body::Append { prev: LogId::ZERO, entries: entries(1, 1..200), commit: 0 };
-        fixture.network.send(1, Some(&()), vec![Message::new(1, append)]);
-        fixture.runtime.run();
-        let counts = lock(&counts);
-        assert!(4 < counts.len());
-        assert_eq!(counts.iter().all(|count| *count == counts[0]), is_ordered, "{counts:?}");
-    }
+fn a_peer_before_0_2_is_told_to_upgrade() {
+    let fixture = Fixture::new();
+    let request = b"\xe6\x1d\xdc\x45\x01\x0e\x01c\x01k\x05s/1-2\x01f\x01n\x01t\x00";
+    let response = fixture.handle(request.to_vec()).unwrap().unwrap();
+    assert!(matches!(&response, Response::Refused(why) if why.contains("stop all nodes")), "{response:?}");
 }
 
 /// A changed encoding needs a new version of the byte form.
@@ -456,14 +415,14 @@ fn the_wire_format_is_unchanged() {
     let header = Header { cluster, codec, schema, from: "f".into(), node: "n".into(), to: "t".into() };
     let piece = Piece { offset: 300, is_last: true, data: "d".into() };
     for (request, golden) in [
-        (Request::Schema, "e61ddc45010e0163016b05732f312d320166016e017400"),
+        (Request::Schema, "4f9b8ae6020e0163016b05732f312d320166016e017400"),
         (
             Request::Messages(Position { lane: 5, number: 6, preceding: 7 }, piece.clone()),
-            "625eedbf010e0163016b05732f312d320166016e017401050607ac02010164",
+            "a173790c020e0163016b05732f312d320166016e017401050607ac02010164",
         ),
-        (Request::Begin(8, "i".into()), "28f648ab010e0163016b05732f312d320166016e017402080169"),
-        (Request::Chunk(8, piece), "de9f1f63010e0163016b05732f312d320166016e01740308ac02010164"),
-        (Request::Abort(8), "eb3999f1010e0163016b05732f312d320166016e01740408"),
+        (Request::Begin(8, "i".into()), "685b3092020e0163016b05732f312d320166016e017402080169"),
+        (Request::Chunk(8, piece), "8d29f256020e0163016b05732f312d320166016e01740308ac02010164"),
+        (Request::Abort(8), "2174305e020e0163016b05732f312d320166016e01740408"),
     ] {
         let bytes = request.encode(&header);
         assert_eq!(hex(&bytes), golden);

@@ -21,7 +21,7 @@ use crate::wire::byte_form::ByteForm;
 use super::chunks::WINDOW_BYTES;
 use super::client::{Client, PIECES_MAX, Target, aborted, error_of};
 use super::uploads::poll_interval;
-use super::wire::{FIRST_CHUNK_BYTES, Piece, Request, Response, VERSION_3_IDS};
+use super::wire::{FIRST_CHUNK_BYTES, Piece, Request, Response};
 
 /// How long a chunk waits for more data.
 const LINGER: Duration = Duration::from_millis(20);
@@ -34,7 +34,7 @@ pub(super) async fn send<C: TypeConfig, K: EntryCodec<C>>(
     data: SnapshotStream,
 ) -> Result<InstallSnapshotResponse, NetworkError> {
     let (clock, interval) = (&*client.executor, poll_interval(client.timeout));
-    let id = VERSION_3_IDS << 64 | clock.random_bits() >> 64;
+    let id = clock.random_bits();
     let target = client.target(peer, node)?;
     let begin = Request::Begin(id, snapshot.to_bytes::<K>().map_err(aborted)?.into());
     let (finish, finished) = oneshot::channel();
@@ -53,7 +53,7 @@ pub(super) async fn send<C: TypeConfig, K: EntryCodec<C>>(
     let mut held = None;
     loop {
         while calls.must_wait(is_concurrent, source.offset) {
-            if let Some(response) = calls.complete_oldest(source.next_offset()).await? {
+            if let Some(response) = calls.complete_oldest().await? {
                 let _ = finish.send(());
                 return ByteForm::<C>::from_bytes::<K>(response).map_err(aborted);
             }
@@ -128,13 +128,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> Calls<C, K> {
     }
 
     /// Returns the encoded `InstallSnapshotResponse` if the install has ended.
-    async fn complete_oldest(&mut self, next_offset: Option<u64>) -> Result<Option<Bytes>, NetworkError> {
+    async fn complete_oldest(&mut self) -> Result<Option<Bytes>, NetworkError> {
         let Call { outcome, bytes, load } = self.in_flight.pop_front().expect("a call is in flight");
         let (response, elapsed) = outcome.await;
         self.window_end = match response? {
             Response::Window(end) => end,
-            // A peer before version 3 takes one chunk at a time.
-            Response::Ready => next_offset.ok_or_else(|| error_of(Response::Ready))? + 1,
             Response::Busy => 0,
             Response::Done(response) => return Ok(Some(response)),
             response => return Err(error_of(response)),
@@ -162,10 +160,6 @@ struct Source {
 }
 
 impl Source {
-    fn next_offset(&self) -> Option<u64> {
-        (!self.has_ended).then_some(self.offset)
-    }
-
     /// The next piece. It is empty if the stream yields nothing for `wait`, which keeps the upload alive.
     async fn next(&mut self, clock: &dyn Clock, bytes_max: usize, wait: Duration) -> io::Result<Piece> {
         let (mut data, mut deadline) = (Vec::new(), clock.now() + wait);

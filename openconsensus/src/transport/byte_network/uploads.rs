@@ -107,7 +107,7 @@ impl Uploads {
 impl Upload {
     fn poll(&mut self, piece: Option<Piece>, cx: &mut Context<'_>) -> Poll<Response> {
         // Such calls never wait, because together they could hold all connections of a pool.
-        let is_concurrent = self.chunks.is_pipelined && piece.as_ref().is_some_and(Piece::is_concurrent);
+        let is_concurrent = piece.as_ref().is_some_and(Piece::is_concurrent);
         if self.result.poll_unpin(cx).is_ready() {
             return Poll::Ready(if is_concurrent { Response::Busy } else { self.take_result() });
         }
@@ -133,7 +133,7 @@ impl Upload {
 
 /// The response that asks for further chunks.
 fn invitation(chunks: &Chunks) -> Response {
-    if chunks.is_pipelined { Response::Window(chunks.window_end()) } else { Response::Ready }
+    Response::Window(chunks.window_end())
 }
 
 /// Removes an upload once it has had no call for `silence_max`.

@@ -7,7 +7,9 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::codec::form::{Kind, put_bytes, put_varint, take_bytes, take_flag, take_varint};
+use crate::codec::form::{
+    Kind, Undecodable, put_bytes, put_varint, take_bytes, take_flag, take_u64, take_varint,
+};
 use crate::transport::request_network::lanes::Position;
 use crate::types::CodecError;
 
@@ -16,14 +18,6 @@ pub(super) const PIECE_OVERHEAD_BYTES: usize = 64;
 
 /// The header of the byte form, and the number of a variant.
 const EMPTY_REQUEST_BYTES: usize = 7;
-
-/// A caller of version 2 numbers its batches from here, and only it gets the responses of that version. Version 1 counts from 0 and
-/// accepts any number, but no additional field.
-pub(super) const VERSION_2_NUMBERS: u64 = 1 << 48;
-
-/// A caller of version 3 puts this into the upper half of each upload's id, and only it gets the responses of that
-/// version. Older callers draw all 128 bits.
-pub(super) const VERSION_3_IDS: u128 = 3;
 
 /// The size of an upload's first chunk. It grows while calls are quick, so that none times out on a thin link.
 pub(super) const FIRST_CHUNK_BYTES: usize = 16 << 10;
@@ -73,11 +67,11 @@ pub(super) enum Response {
     /// The nodes are misconfigured.
     Refused(String),
     Failed(String),
-    /// Version 2: the piece is stored, and the others of its batch may come in any order, except for the last.
+    /// The piece is stored, and the others of its batch may come in any order, except for the last.
     Stored,
-    /// Version 2: the batch is delivered, and these encoded messages are for the caller.
+    /// The batch is delivered, and these encoded messages are for the caller.
     Replies(Box<Header>, Bytes),
-    /// Version 3: the upload takes chunks that begin before this offset, in any order, except for the last.
+    /// The upload takes chunks that begin before this offset, in any order, except for the last.
     Window(u64),
 }
 
@@ -132,8 +126,8 @@ impl Request {
         Ok((request, batch_bytes))
     }
 
-    pub(super) fn decode(bytes: Bytes) -> io::Result<(Header, Self)> {
-        Ok(Kind::Request.decode(bytes, |bytes| {
+    pub(super) fn decode(bytes: Bytes) -> Result<(Header, Self), Undecodable> {
+        Kind::Request.decode(bytes, |bytes| {
             let header = Header::take(bytes)?;
             let request = match take_varint(bytes)? {
                 0 => Self::Schema,
@@ -151,7 +145,7 @@ impl Request {
                 number => return Err(CodecError(format!("a request has no variant {number}"))),
             };
             Ok((header, request))
-        })?)
+        })
     }
 }
 
@@ -251,10 +245,6 @@ fn put_numbers(numbers: &[u128], out: &mut Vec<u8>) {
     numbers.iter().for_each(|number| put_varint(*number, out));
 }
 
-fn take_u64(bytes: &mut Bytes) -> Result<u64, CodecError> {
-    take_varint(bytes)?.try_into().map_err(CodecError::new)
-}
-
 fn take_text(bytes: &mut Bytes) -> Result<String, CodecError> {
     String::from_utf8(take_bytes(bytes)?.to_vec()).map_err(CodecError::new)
 }
@@ -267,7 +257,7 @@ mod tests {
     fn batch_in_place_has_the_bytes_of_one_piece_whatever_the_estimate() {
         let [cluster, codec, schema, from, node, to] = ["a", "b", "c", "d", "e", "f"].map(Bytes::from);
         let header = Header { cluster, codec, schema, from, node, to };
-        let position = Position { lane: 300, number: VERSION_2_NUMBERS, preceding: 2 };
+        let position = Position { lane: 300, number: 1 << 48, preceding: 2 };
         let sizes = [0, 121, 122, 16_377, 16_378, 20_000];
         for (size, estimate) in sizes.into_iter().flat_map(|size| sizes.map(|estimate| (size, estimate))) {
             let put = |out: &mut Vec<u8>| {
@@ -287,7 +277,7 @@ mod tests {
     fn any_flipped_bit_of_a_request_is_rejected() {
         let [cluster, codec, schema, from, node, to] = ["a", "b", "c", "d", "e", "f"].map(Bytes::from);
         let header = Header { cluster, codec, schema, from, node, to };
-        let position = Position { lane: 1, number: VERSION_2_NUMBERS, preceding: 0 };
+        let position = Position { lane: 1, number: 1 << 48, preceding: 0 };
         for size in [0, 100, 16_378] {
             let put = |out: &mut Vec<u8>| {
                 out.extend((0..size).map(|byte| (byte * 31) as u8));
@@ -299,7 +289,7 @@ mod tests {
                 let mut corrupt = request.clone();
                 corrupt[bit / 8] ^= 1 << (bit % 8);
                 assert_eq!(
-                    Request::decode(corrupt.into()).unwrap_err().kind(),
+                    io::Error::from(Request::decode(corrupt.into()).unwrap_err()).kind(),
                     io::ErrorKind::InvalidData,
                     "bit {bit}"
                 );

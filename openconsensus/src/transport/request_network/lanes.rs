@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::driver::PanicStreak;
-use crate::message::{Body, Message, WriteAnswer};
+use crate::message::{Body, Message, WriteResult};
 use crate::network::NetworkError;
 use crate::network::panics::panic_in;
 use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync};
@@ -284,7 +284,7 @@ impl<C: TypeConfig> Shared<C> {
 
 /// Whether `message` is the response to a forwarded write whose first entry is in `bulk`.
 fn announces_entry<C: TypeConfig>(message: &Message<C>, bulk: &[Message<C>]) -> bool {
-    let Body::WriteResponse { answer: WriteAnswer::Appended { first }, .. } = message.body else {
+    let Body::WriteResponse { answer: WriteResult::Appended { first }, .. } = message.body else {
         return false;
     };
     bulk.iter().any(|other| {

@@ -27,6 +27,7 @@ const FIELDS: &[&str] = &[
     "promise_ms",
     "contradicted_at",
     "diverged_at",
+    "forfeited_ms",
 ];
 
 impl<C: TypeConfig> Serialize for HardState<C>
@@ -34,11 +35,21 @@ where
     C::NodeId: Serialize,
 {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at } = self;
+        let Self {
+            term,
+            voted_for,
+            commit,
+            store,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            forfeited_ms,
+        } = self;
         let is_text = serializer.is_human_readable();
         let is_marked = !is_text && (self.version() == VERSION || *term == MARK);
         let has_all = is_text || is_marked;
-        let count = 4 + 2 * usize::from(is_marked) + 4 * usize::from(has_all);
+        let count = 4 + 2 * usize::from(is_marked) + 5 * usize::from(has_all);
         let mut out = serializer.serialize_struct("HardState", count)?;
         if is_marked {
             out.serialize_field("mark", &MARK)?;
@@ -53,6 +64,7 @@ where
             out.serialize_field("promise_ms", promise_ms)?;
             out.serialize_field("contradicted_at", contradicted_at)?;
             out.serialize_field("diverged_at", diverged_at)?;
+            out.serialize_field("forfeited_ms", forfeited_ms)?;
         }
         out.end()
     }
@@ -99,7 +111,8 @@ where
         };
         let Some(cluster) = cluster else { return Ok(first) };
         let (promise_ms, contradicted_at) = (next(&mut fields)?, next(&mut fields)?);
-        Ok(HardState { cluster, promise_ms, contradicted_at, diverged_at: next(&mut fields)?, ..first })
+        let (diverged_at, forfeited_ms) = (next(&mut fields)?, next(&mut fields)?);
+        Ok(HardState { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms, ..first })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
@@ -113,10 +126,21 @@ where
             promise_ms,
             contradicted_at,
             diverged_at,
+            forfeited_ms,
             ..
         } = Named::deserialize(MapAccessDeserializer::new(fields))?;
         check_version(version)?;
-        Ok(HardState { term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at })
+        Ok(HardState {
+            term,
+            voted_for,
+            commit,
+            store,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            forfeited_ms,
+        })
     }
 }
 
@@ -137,6 +161,8 @@ struct Named<Id> {
     promise_ms: u64,
     contradicted_at: Option<LogId>,
     diverged_at: Option<Index>,
+    #[serde(default)]
+    forfeited_ms: u64,
 }
 
 fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(fields: &mut A) -> Result<T, A::Error> {

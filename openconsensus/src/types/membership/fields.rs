@@ -6,9 +6,9 @@ use super::{ClusterId, Membership, Parts, StoreId, TypeConfig, Zones};
 
 /// Every field of a [`Membership`]. The conversions do not validate.
 ///
-/// Not a stable API: it gains fields with `Membership`, so that code which must see them all stops compiling. Applications use
+/// It gains fields with `Membership`, so that code which must see them all stops compiling. Applications use
 /// [`ByteForm`](crate::ByteForm).
-#[doc(hidden)]
+#[allow(missing_docs, reason = "they are those of `Membership`")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipFields<C: TypeConfig> {
     pub incoming: BTreeSet<C::NodeId>,

@@ -56,13 +56,14 @@ where
         promise_ms,
         contradicted_at,
         diverged_at,
+        forfeited_ms,
     } = state;
     kind.encode_as(state.version(), |out| {
         value.put(out)?;
         if state.version() == 1 {
             return Ok(());
         }
-        Field::<C, K, _>::put(&((cluster, promise_ms), (contradicted_at, diverged_at)), out)
+        Field::<C, K, _>::put(&((cluster, promise_ms), ((contradicted_at, diverged_at), forfeited_ms)), out)
     })
 }
 
@@ -79,6 +80,7 @@ where
         state.promise_ms = Field::<C, K, _>::take(bytes)?;
         state.contradicted_at = Field::<C, K, _>::take(bytes)?;
         state.diverged_at = Field::<C, K, _>::take(bytes)?;
+        state.forfeited_ms = Field::<C, K, _>::take(bytes)?;
         Ok(value)
     };
     kind.decode_versions(bytes, &[T::take, second])

@@ -1,24 +1,25 @@
 //! The fields and variant numbers of each type in the byte form.
 //!
-//! These tables are the format. A new variant takes the next number. Any other change needs a new version, which only the values that
-//! use the change may have, so that older peers and a rollback still read the others.
+//! These tables are the format. A later release can add a message, which takes the next number, or append a field to a message. Older
+//! peers ignore both. Any other change needs a new version, which only the values that use the change may have.
 
 use anyerror::AnyError;
 use bytes::Bytes;
 
 use crate::codec::EntryCodec;
-use crate::codec::form::{Field, converted, put_varint, structs, take_varint};
+use crate::codec::form::{Field, converted, put_bytes, put_u64, structs, take_bytes, take_u64};
 use crate::error::{ChangeMembershipError, Fatal, JoinError, LeaderHint};
+use crate::health::{HealthFault, NodeHealth};
 use crate::message::{
-    AppendResult, Between, Body, Compare, DigestStatus, InstallSnapshot, InstallSnapshotResponse, Message,
-    ReceivedSnapshot, Rest, SnapshotMeta, SnapshotPart, TransferAnswer, TransferRefusal, VoteKind,
-    WriteAnswer,
+    AppendResult, Body, Compare, DigestStatus, HealthReport, HostMessage, InstallSnapshot,
+    InstallSnapshotResponse, Quiesce, ReceivedSnapshot, Route, SnapshotMeta, SnapshotPart, Speed,
+    TransferRejection, TransferStatus, VoteKind, VoterClock, WriteRejection, WriteResult,
 };
 use crate::storage::{AppliedState, LogState};
 use crate::types::compare::StateDigest;
 use crate::types::{
-    CodecError, Condition, Introduction, LogId, LogTime, MembershipAt, MembershipChange, Recipient,
-    TypeConfig,
+    CodecError, Condition, DeploymentId, HostIdentity, LogId, LogTime, MembershipAt, MembershipChange,
+    NodeIdentity, Recipient, TypeConfig,
 };
 
 /// Implements [`Field`] for enums. A missing variant or field does not compile.
@@ -28,7 +29,7 @@ macro_rules! enums {
             fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
                 match self {$(
                     Self::$variant $({ $($field),+ })? $(($inner))? => {
-                        put_varint($number, out);
+                        put_u64($number, out);
                         $($(Field::<C, K, _>::put($field, out)?;)+)?
                         $(Field::<C, K, _>::put($inner, out)?;)?
                     }
@@ -37,7 +38,7 @@ macro_rules! enums {
             }
 
             fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
-                match take_varint(bytes)? {
+                match take_u64(bytes)? {
                     $($number => {
                         $($(let $field = Field::<C, K, _>::take(bytes)?;)+)?
                         $(let $inner = Field::<C, K, _>::take(bytes)?;)?
@@ -50,6 +51,47 @@ macro_rules! enums {
     )*};
 }
 
+/// The same for `Body`, whose number is part of a message's header. A number that is not listed means [`Body::Unknown`].
+macro_rules! bodies {
+    ($($number:literal $variant:ident $({ $($field:ident),+ })? $(($inner:ident))?),+ $(,)?) => {
+        impl<C: TypeConfig> Body<C> {
+            /// The name of its variant, such as `Append`.
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$variant { .. } => stringify!($variant),)+
+                }
+            }
+
+            pub(super) fn number(&self) -> u8 {
+                match self {
+                    $(Self::$variant { .. } => $number,)+
+                }
+            }
+
+            pub(super) fn put_fields<K: EntryCodec<C>>(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+                match self {$(
+                    Self::$variant $({ $($field),+ })? $(($inner))? => {
+                        $($(Field::<C, K, _>::put($field, out)?;)+)?
+                        $(Field::<C, K, _>::put($inner, out)?;)?
+                    }
+                )+}
+                Ok(())
+            }
+
+            pub(super) fn take_fields<K: EntryCodec<C>>(number: u8, bytes: &mut Bytes) -> Result<Self, CodecError> {
+                match number {
+                    $($number => {
+                        $($(let $field = Field::<C, K, _>::take(bytes)?;)+)?
+                        $(let $inner = Field::<C, K, _>::take(bytes)?;)?
+                        Ok(Self::$variant $({ $($field),+ })? $(($inner))?)
+                    })+
+                    _ => Ok(Self::Unknown),
+                }
+            }
+        }
+    };
+}
+
 structs! {
     LogId { term, index }
     LogState<C> { hard_state, purged, last }
@@ -57,52 +99,92 @@ structs! {
     AppliedState<C> { last_applied, time, membership }
     SnapshotMeta<C> { last, time, membership, size_bytes }
     InstallSnapshot<C> { recipient, term, leader, meta, part }
-    SnapshotPart { transfer, start, is_question }
+    SnapshotPart { transfer, start, is_offset_probe }
     InstallSnapshotResponse { term, installed, received }
     ReceivedSnapshot { bytes, checksum, waits }
-    Message<C> { recipient, between, term, body }
     Recipient { cluster, store, group }
-    Between<C> { from, to }
-    Introduction { store, cluster, is_founding }
+    Route<C> { from, to }
+    NodeIdentity { store, cluster, is_bootstrapping, is_returning, wall }
+    HostIdentity { deployment, store, incarnation }
+    VoterClock { wall, log_time, forfeited_ms }
+    NodeHealth { applied, apply_delay_ms, fault }
+    HealthReport { health, purged, has_paused_elections }
+    Speed { fsync, call, entry, has_paused_elections }
     LeaderHint<C> { id, node }
 }
 
 converted! {
     LogTime as u64: |time| time.as_millis(), Self::from_millis;
+    DeploymentId as u128: |id| id.bits(), Self::new;
+    f32 as u32: |number| number.to_bits(), Self::from_bits;
     StateDigest as u128: |digest| digest.bits(), Self::from_bits;
     // Its fields are private, so only its text survives. It occurs in `Fatal`, and a node that has failed sends no message.
     AnyError as String: Self::to_string, Self::error;
 }
 
-enums! {
-    Body<C> {
-        0 VoteRequest { kind, campaign, last },
-        1 VoteResponse { kind, campaign, granted },
-        2 Append { prev, entries, commit },
-        3 AppendResponse { result },
-        4 Heartbeat { round, commit, matched },
-        5 HeartbeatResponse { round, promise_ms, election_timeout_ms },
-        6 Commit { commit },
-        7 ReadRequest { read, by_lease },
-        8 ReadResponse { read, index },
-        9 WriteRequest { process, number, condition, commands },
-        10 WriteResponse { number, answer },
-        11 ChangeRequest { process, number, change, expected },
-        12 ChangeResponse { number, answer },
-        13 TimeoutNow,
-        14 TimeoutNowDeclined,
-        15 TransferRequest { transfer, target },
-        16 TransferResponse { transfer, answer },
-        17 IdentityRequest { question },
-        18 IdentityResponse { question, who },
-        19 Removed { campaign, membership },
-        20 Rest(message),
-        21 Compare(message),
+/// Its name, or an empty one. The fault of a later release counts as none.
+impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Option<HealthFault> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        put_bytes(&[self.map_or("", HealthFault::name)], out);
+        Ok(())
     }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let name = take_bytes(bytes)?;
+        Ok(HealthFault::ALL.iter().copied().find(|fault| fault.name().as_bytes() == name))
+    }
+}
+
+bodies! {
+    0 Unknown,
+    1 Append { prev, commit, entries },
+    2 WriteRequest { process, number, condition, commands },
+    3 AppendResponse { result },
+    4 Commit { commit },
+    5 Heartbeat { round, commit, matched, forfeited_ms },
+    6 HeartbeatResponse { round, promise_ms, election_timeout_ms, wall },
+    7 VoteRequest { kind, campaign, last },
+    8 VoteResponse { kind, campaign, granted, clock },
+    9 ReadRequest { read, by_lease },
+    10 ReadResponse { read, index },
+    11 WriteResponse { number, answer },
+    12 WriteRejected { number, rejection },
+    13 ChangeRequest { process, number, change, expected },
+    14 ChangeResponse { number, answer },
+    15 TimeoutNow,
+    16 TimeoutNowDeclined,
+    17 TransferRequest { transfer, target },
+    18 TransferResponse { transfer, answer },
+    19 TransferBegun { target },
+    20 TransferDrained,
+    21 TransferAborted,
+    22 TrialInvitation { is_to_lead },
+    23 TrialRequest { trial },
+    24 TrialResponse { trial },
+    25 LeadershipClaim { is_by_priority },
+    26 CommitQuery { request_id },
+    27 CommitQueryResponse { request_id, index },
+    28 Health(report),
+    29 NeededEntries { after },
+    30 SpeedRequest { needs_fixed_time },
+    31 Speed(speed),
+    32 IdentityRequest { request_id, deployment, application_data },
+    33 IdentityResponse { request_id, who, deployment },
+    34 RemovalQuery,
+    35 Removed { campaign, membership },
+    36 AdditionDiscarded { last },
+    37 Quiesce(message),
+    38 Host(message),
+    39 Compare(message),
+}
+
+enums! {
+    WriteRejection { 0 SchemaUnsupported { reason }, 1 ZonesUnavailable { reason } }
+    HostMessage { 0 Heartbeat { identity, digest, wants_response, fault }, 1 Buckets { incarnation, first, digests } }
     VoteKind { 0 Pre, 1 Normal, 2 Transfer }
     AppendResult { 0 Matched { matched }, 1 Conflict { rejected, hint }, 2 StaleTerm }
     Condition { 0 Term(term), 1 NothingAfter(index) }
-    WriteAnswer { 0 Appended { first }, 1 Busy { bytes, limit }, 2 Outdated { term, last }, 3 NotLeader }
+    WriteResult { 0 Appended { first }, 1 Busy { bytes, limit }, 2 Outdated { term, last }, 3 NotLeader }
     MembershipChange<C> {
         0 AddLearners(nodes),
         1 Promote(ids),
@@ -144,9 +226,9 @@ enums! {
         3 Founding { id },
         4 IdUsed { id },
     }
-    Fatal { 0 Stopped, 1 LogStorage(error), 2 StateMachine(error), 3 Panicked(text) }
-    TransferAnswer<C> { 0 Begun { target }, 1 Leads { leader }, 2 Refused(reason) }
-    TransferRefusal<C> {
+    Fatal { 0 Stopped, 1 LogStorage(error), 2 StateMachine(error), 3 Panicked(text), 4 HistoryConflict(details) }
+    TransferStatus<C> { 0 Begun { target }, 1 Leads { leader }, 2 Refused(reason) }
+    TransferRejection<C> {
         0 InProgress { target },
         1 NotAVoter { target },
         2 NoTarget,
@@ -155,12 +237,13 @@ enums! {
         5 TimedOut { target },
         6 Declined { target },
     }
-    Rest { 0 Offered { round, last }, 1 Begun { round, last }, 2 Over, 3 Beat { process } }
+    Quiesce { 0 Request { round, last }, 1 Ack { round, last }, 2 Wake }
     Compare {
         0 Request { number, index },
         1 Status { number, schema, status },
         2 Verdict { number, has_diverged },
         3 NoMajority { number },
+        4 Poll,
     }
     DigestStatus { 0 Pending, 1 Done(digest), 2 Missed, 3 Unsupported, 4 Failed(text), 5 Recorded }
 }

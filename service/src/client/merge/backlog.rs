@@ -7,7 +7,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openconsensus::load::{Calls, Overload, Rate, Usage};
+use openconsensus::unstable::load::{Calls, Overload, Rate, Usage};
 use tokio::time::Instant;
 
 use super::task::REQUESTS_MAX;
@@ -220,7 +220,7 @@ impl Drop for Admitted<'_> {
 
 #[cfg(test)]
 mod tests {
-    use openconsensus::load::HORIZON;
+    use openconsensus::unstable::load::HORIZON;
 
     use super::*;
 

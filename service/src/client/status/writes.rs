@@ -84,7 +84,7 @@ impl ClusterStatus {
         let (quorum, verb) = (all / 2 + 1, if up == 1 { "is" } else { "are" });
         let reason = format!("only {up} of {all} voters {verb} in reach, and a write needs {quorum}");
         let is_elsewhere = quorum <= voters().filter(|one| one.status.is_none()).count();
-        (up < quorum).then(|| if is_elsewhere { Writes::NotHere(reason) } else { Writes::No(reason) })
+        (up < quorum).then_some(if is_elsewhere { Writes::NotHere(reason) } else { Writes::No(reason) })
     }
 
     fn missing_zones(&self, zones: &ZonesResponse, is_up: impl Fn(&MemberStatus) -> bool) -> Option<String> {

@@ -74,23 +74,23 @@ fn initial_member_must_be_listed_at_its_own_address() {
 #[test]
 fn leadership_flags_reach_raft() {
     let dir = tempfile::tempdir().unwrap();
-    let options = |flags| plan(dir.path(), &format!("--listen h:1 --join {flags}")).unwrap().raft_options();
-    assert_eq!(options(""), NodeOptions::default());
-    assert_eq!(options("--no-slow-leader-transfer"), NodeOptions::default().without_slow_leader_transfer());
-    let priorities = [("h:1".into(), 2), ("h:2/h:3".into(), 0), ("[::1]:4".into(), 1)];
-    assert_eq!(
-        options("--election-priority h:1=2,h:2/h:3=0 --election-priority [::1]:4=1"),
-        NodeOptions::default().priorities_by_address(priorities.into())
-    );
+    let config = |flags| plan(dir.path(), &format!("--listen h:1 --join {flags}")).unwrap().raft_config();
+    assert_eq!(config(""), ConfigArgs::default().config());
+    assert!(!config("--no-slow-leader-transfer").tuning.slow_leader_transfer);
+    let priorities = BTreeMap::from([("h:1".into(), 2), ("h:2/h:3".into(), 0), ("[::1]:4".into(), 1)]);
+    let preferring = config("--election-priority h:1=2,h:2/h:3=0 --election-priority [::1]:4=1");
+    assert_eq!(preferring.unstable.priorities_by_address, Some(priorities.into()));
 }
 
 #[test]
-fn node_options_do_not_undo_the_leadership_settings() {
-    let own = NodeOptions::default().log_hold_bytes_max(7);
-    let builder = crate::Node::<Empty>::builder("test", "unused", "h:1");
-    let builder = builder.election_priority([("h:1", 1)]).no_slow_leader_transfer().node_options(own.clone());
-    let expected = own.without_slow_leader_transfer().priorities_by_address([("h:1".into(), 1)].into());
-    assert_eq!(builder.plan.raft_options(), expected);
+fn own_config_does_not_undo_the_settings_of_the_operator() {
+    let mut builder = crate::Node::<Empty>::builder("test", "unused", "h:1");
+    (builder.plan.log_hold_bytes, builder.plan.snapshot_policy) = (Some(7), Some(SnapshotPolicy::Fixed));
+    let builder = builder.election_priority([("h:1", 1)]).no_slow_leader_transfer();
+    let config = builder.config(Config { log_keep_entries: 5, ..Config::default() }).plan.raft_config();
+    assert_eq!((config.log_keep_entries, config.snapshot_policy), (5, SnapshotPolicy::Fixed));
+    assert_eq!((config.tuning.log_hold_bytes_max, config.tuning.slow_leader_transfer), (Some(7), false));
+    assert!(config.unstable.priorities_by_address.is_some());
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn snapshot_policy_is_set_by_its_name() {
     let dir = tempfile::tempdir().unwrap();
     let plan = |name| plan(dir.path(), &format!("--id 1 --listen h:1 --join --snapshot-policy {name}"));
     for (name, policy) in [("proportional", SnapshotPolicy::Proportional), ("fixed", SnapshotPolicy::Fixed)] {
-        assert_eq!(plan(name).unwrap().node_options, NodeOptions::default().snapshot_policy(policy));
+        assert_eq!(plan(name).unwrap().raft_config().snapshot_policy, policy);
     }
     let error = plan("often").unwrap_err();
     assert!(error.text.contains("possible values: proportional, fixed"), "{error}");

@@ -1,6 +1,7 @@
 //! The warnings in a node's status.
 
-use openconsensus::{ClusterId, Health, RaftMetrics, RoleName, Standing, StoreId, Stranger};
+use openconsensus::wire::Recipient;
+use openconsensus::{ClusterId, Health, RaftMetrics, RoleName, Standing, StoreId};
 use openconsensus_network_grpc::RefusedCalls;
 use openconsensus_store_common::reserve::{Reserve, Room};
 
@@ -120,24 +121,29 @@ fn wrong_peers<C: NodeTypes>(metrics: &RaftMetrics<C>) -> impl Iterator<Item = C
 
 fn rejected_messages<C: NodeTypes>(metrics: &RaftMetrics<C>) -> Option<String> {
     let ours = metrics.membership.membership.cluster();
-    let why = describe_rejection(metrics.stranger.as_ref()?, ours, metrics.store, metrics.standing)?;
+    let sender = metrics.stranger.as_ref()?;
+    let why = describe_rejection(
+        (sender.id, sender.recipient, sender.is_impossible),
+        ours,
+        metrics.store,
+        metrics.standing,
+    )?;
     Some(format!("it has rejected {} messages, the last one from {why}", metrics.counters.messages_refused))
 }
 
 /// Why a node of cluster `ours` rejects the messages of `sender`, and the remedy. `None` if nothing is wrong.
 ///
 /// A rejected message does not show which side is wrong, so no remedy discards data.
-fn describe_rejection<C: NodeTypes>(
-    sender: &Stranger<C>,
+fn describe_rejection(
+    (id, recipient, is_impossible): (u64, Recipient, bool),
     ours: ClusterId,
     store: StoreId,
     standing: Standing,
 ) -> Option<String> {
-    let Stranger { id, recipient, is_impossible } = sender;
     let theirs = recipient.cluster;
     let is_our_store = recipient.store == store || recipient.store.is_none();
     let is_other_cluster = !ours.is_none() && !theirs.is_none() && theirs != ours;
-    if *is_impossible {
+    if is_impossible {
         Some(format!("node {id}, with values that no cluster can reach: stop that node"))
     } else if is_our_store && (!is_other_cluster || standing == Standing::Outsider) {
         // A joining node rejects responses while it replays the log of a cluster from before a recovery.
@@ -167,8 +173,6 @@ fn id_mismatch(theirs: ClusterId, ours: ClusterId) -> String {
 
 #[cfg(test)]
 mod tests {
-    use openconsensus::Recipient;
-    use openconsensus_memstore::kv::Kv;
 
     use super::*;
 
@@ -178,8 +182,7 @@ mod tests {
     /// What store 1 says about a message to `store` of `cluster`.
     fn describe(cluster: ClusterId, store: u128, ours: ClusterId, standing: Standing) -> Option<String> {
         let recipient = Recipient { cluster, store: StoreId::new(store), group: 0 };
-        let sender = Stranger::<Kv> { id: 3, recipient, is_impossible: false };
-        describe_rejection(&sender, ours, StoreId::new(1), standing)
+        describe_rejection((3, recipient, false), ours, StoreId::new(1), standing)
     }
 
     #[test]
@@ -194,10 +197,10 @@ mod tests {
 
     #[test]
     fn each_rejection_has_its_own_remedy_and_none_discards_data() {
-        let impossible = Stranger::<Kv> { id: 3, recipient: Recipient::default(), is_impossible: true };
+        let impossible = (3, Recipient::default(), true);
         let foreign = "node 3 of cluster 00000008, which takes this node for one of its own";
         for (text, expected) in [
-            (describe_rejection(&impossible, OURS, StoreId::new(1), Standing::Voter), "stop that node"),
+            (describe_rejection(impossible, OURS, StoreId::new(1), Standing::Voter), "stop that node"),
             (describe(OURS, 2, OURS, Standing::Voter), "check this node's data directory"),
             (describe(THEIRS, 2, ClusterId::NONE, Standing::Outsider), "check this node's data directory"),
             (describe(THEIRS, 2, OURS, Standing::Voter), foreign),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use openconsensus::{Health, HealthFault, Membership, PeerCondition, ZoneLoss};
+use openconsensus::monitoring::PeerStatus;
+use openconsensus::{Health, HealthFault, Membership, ZoneLoss};
 
 use crate::NodeTypes;
 use crate::proto::condition::Kind;
@@ -83,7 +84,7 @@ fn pending_goal<C: NodeTypes>(membership: &Membership<C>, health: &Health<C>) ->
     if goal.is_empty() || health.peers().next().is_none() {
         return None;
     }
-    let lags = |peer: PeerCondition| !peer.is_current() || peer.fault() == Some(HealthFault::ApplyStalled);
+    let lags = |peer: PeerStatus| !peer.is_current() || peer.fault() == Some(HealthFault::ApplyStalled);
     let staying = || membership.nodes().keys().copied().filter(|id| !membership.retiring().contains(id));
     let lagging: BTreeSet<u64> = staying().filter(|id| health.condition(*id).is_some_and(lags)).collect();
     let learners = &(goal - membership.voters()) & &lagging;

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use openconsensus::unstable::MembershipFields;
 use openconsensus::{
     AppliedState, ApplyBatch, ClusterId, Entries, Entry, HardState, LogId, LogTime, Membership,
-    MembershipFields, MessagePackCodec, Payload, RaftLogReader, RaftLogStorage, RaftStateMachine,
-    RepairError, StoreId, TokioRuntime, Witness, WitnessReplay, replay_witness_log,
+    MessagePackCodec, Payload, RaftLogReader, RaftLogStorage, RaftStateMachine, RepairError, StoreId,
+    TokioRuntime, Witness, WitnessReplay, replay_witness_log,
 };
 use openconsensus_memstore::{MemLog, MemWitnessStorage};
 use openconsensus_service::repair::{Inspection, OldNodes, Survey, recover};

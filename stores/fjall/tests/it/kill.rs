@@ -7,9 +7,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
-use openconsensus::{
-    ApplyBatch, Entry, LogId, Payload, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions,
-};
+use openconsensus::wire::SessionCommand;
+use openconsensus::{ApplyBatch, Entry, LogId, Payload, RaftStateMachine, SessionId, SessionWrite, Sessions};
 use openconsensus_memstore::kv::{Command, Kv};
 
 use crate::helpers::{

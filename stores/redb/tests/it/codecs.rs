@@ -5,10 +5,11 @@ use std::io;
 use std::path::Path;
 
 use futures::executor::block_on;
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
     AppliedState, ApplyBatch, Entries, Entry, HardState, LogId, Membership, MessagePackCodec, Payload,
-    PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, SessionCommand, SessionId, SessionWrite,
-    Sessions, StoreId, TypeConfig,
+    PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, SessionId, SessionWrite, Sessions,
+    StoreId, TypeConfig,
 };
 use openconsensus_redb::{
     Application, Backup, BoxError, OpenError, Options, RedbLog, RedbStateMachine, StateTable, StoresBuilder,

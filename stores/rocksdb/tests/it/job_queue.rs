@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openconsensus::{Config, Raft, TokioRuntime};
+use openconsensus::{Config, Raft, SnapshotPolicy, TokioRuntime};
 use openconsensus_harness::{Child, eventually, free_addresses, poll};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_rocksdb::open;
@@ -32,7 +32,7 @@ async fn start(
     let reader = state.reader();
     // Flushes and purges often, so that restarts replay from different entries, and the new node needs a checkpoint.
     let mut config =
-        Config { snapshot_after_entries: Some(200 + 100 * id), log_keep_entries: 500, ..Config::default() };
+        Config { snapshot_policy: SnapshotPolicy::Fixed, snapshot_after_entries: Some(200 + 100 * id), log_keep_entries: 500, ..Config::default() };
     config.tuning.log_hold_entries_max = 500;
     let raft = Raft::start(id, config, TokioRuntime, network.clone(), log, state).await?;
     Ok((raft.clone(), reader, server.serve(network.service(raft), None)))

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
-    AppliedState, ApplyBatch, Entries, Entry, LogId, LogTime, Payload, Schema, SessionCommand, SessionId,
-    SessionWrite, Sessions, Stamp, TypeConfig,
+    AppliedState, ApplyBatch, Entries, Entry, LogId, LogTime, Payload, Schema, SessionId, SessionWrite,
+    Sessions, Stamp, TypeConfig,
 };
 use openconsensus_redb::BoxError;
 use openconsensus_redb::redb::TableDefinition;

@@ -1,16 +1,17 @@
-//! Version 1 of the byte form. The fuzzing crate's tests also mutate these records.
+//! The byte form. The fuzzing crate's tests also mutate these records.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io::ErrorKind;
 
 use bytes::Bytes;
+use openconsensus::unstable::MembershipFields;
+use openconsensus::wire::{Body, Compare, DigestStatus, ReceivedSnapshot, SnapshotPart};
 use openconsensus::{
-    AnyError, Body, ByteForm, ChangeMembershipError as Error, ClusterId, CodecError, Compare, DigestStatus,
-    Entries, Entry, EntryCodec, Fatal, HardState, InstallSnapshot, InstallSnapshotResponse, LeaderHint,
-    LogId, LogState, LogTime, Membership, MembershipAt, MembershipChange, MembershipFields, Message,
-    MessagePackCodec, Payload, PostcardCodec, ReceivedSnapshot, SnapshotMeta, SnapshotPart, StateDigest,
-    StoreId, TypeConfig,
+    AnyError, ByteForm, ChangeMembershipError as Error, ClusterId, CodecError, Entries, Entry, EntryCodec,
+    Fatal, HardState, InstallSnapshot, InstallSnapshotResponse, LeaderHint, LogId, LogState, LogTime,
+    Membership, MembershipAt, MembershipChange, Message, MessagePackCodec, Payload, PostcardCodec,
+    SnapshotMeta, StateDigest, StoreId, TypeConfig,
 };
 use openconsensus_memstore::kv::Kv;
 use prost::Message as _;
@@ -30,7 +31,7 @@ fn membership<C: TypeConfig<NodeId = u64, Node = String>>() -> Membership<C> {
     })
 }
 
-/// The messages of wire version 7, and every other variant.
+/// The usual messages, and every other variant.
 fn all_messages() -> Vec<Message<Kv>> {
     let errors = [
         Error::NotLeader { leader: Some(LeaderHint { id: 2, node: Some("b:2".into()) }) },
@@ -99,7 +100,7 @@ fn stored_values_and_snapshot_headers_are_unchanged() {
     };
     let at = MembershipAt { log_id: purged, membership: membership() };
     let meta = SnapshotMeta { last, time: LogTime::from_millis(1234), membership: at, size_bytes: Some(0) };
-    let part = SnapshotPart { transfer: 8, start: 1 << 40, is_question: true };
+    let part = SnapshotPart { transfer: 8, start: 1 << 40, is_offset_probe: true };
     let received = Some(ReceivedSnapshot { bytes: 9, checksum: u64::MAX, waits: true });
     let mut records = vec![
         record(&last),
@@ -114,12 +115,13 @@ fn stored_values_and_snapshot_headers_are_unchanged() {
         record(&meta.membership),
         record(&meta.applied_state()),
         record(&meta),
-        record(&InstallSnapshot { recipient: RECIPIENT, term: 4, leader: 2, meta, part }),
         record(&InstallSnapshotResponse { term: 4, installed: Some(7), received }),
         record(&Entry::new(last, Payload::Blank)),
     ];
     records.extend(entries().iter().map(record));
     golden("byte-form-1/values.hex", &records);
+    let request = InstallSnapshot { recipient: RECIPIENT, term: 4, leader: 2, meta, part };
+    golden("messages-2/byte-form-snapshot.hex", &[record(&request)]);
 }
 
 #[test]
@@ -127,7 +129,7 @@ fn messages_are_unchanged() {
     let messages = all_messages();
     let mut records: Vec<_> = messages.iter().map(|message| record_by(message, json)).collect();
     records.extend([0, 3].map(|count| record_by(&messages[..count].to_vec(), json)));
-    golden("byte-form-1/messages.hex", &records);
+    golden("messages-2/byte-form.hex", &records);
 }
 
 #[test]

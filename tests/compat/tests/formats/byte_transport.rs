@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::{StreamExt, TryStreamExt, stream};
+use openconsensus::wire::{AppendResult, Body};
 use openconsensus::{
-    AppendResult, Body, BoxFuture, ByteNetwork, ByteTransport, Entry, Fatal, InstallSnapshot,
-    InstallSnapshotResponse, LogId, Message, Payload, PostcardCodec, RaftNetwork, Receiver, SnapshotStream,
-    TokioRuntime, snapshot_stream,
+    BoxFuture, ByteNetwork, ByteTransport, Entry, Fatal, InstallSnapshot, InstallSnapshotResponse, LogId,
+    Message, Payload, PostcardCodec, RaftNetwork, Receiver, SnapshotStream, TokioRuntime, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv};
 
@@ -23,21 +23,16 @@ const STATE: &[u8] = &[7; 600];
 
 #[tokio::test(start_paused = true)]
 async fn released_requests_are_delivered_and_get_the_same_responses() {
-    if is_to_record("byte-transport-3/requests.hex") {
-        record("byte-transport-3/requests.hex").await;
+    const REQUESTS: &str = "messages-2/calls.hex";
+    if is_to_record(REQUESTS) {
+        record(REQUESTS).await;
     }
-    for directory in ["byte-transport-1", "byte-transport-3"] {
-        replay(directory).await;
-    }
-}
-
-async fn replay(directory: &str) {
     let (network, mut received) = callee();
     let mut responses = Vec::new();
-    for request in records(&format!("{directory}/requests.hex")) {
+    for request in records(REQUESTS) {
         responses.push(network.handle(request).await.unwrap());
     }
-    golden(&format!("{directory}/responses.hex"), &responses);
+    golden("messages-2/responses.hex", &responses);
 
     received.close();
     let mut expected = Vec::from_iter(messages().iter().map(|message| format!("1: {message:?}")));
@@ -46,8 +41,8 @@ async fn replay(directory: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pieces_of_version_2_are_stored_and_the_last_gets_the_reply() {
-    const REQUESTS: &str = "byte-transport-2/requests.hex";
+async fn pieces_are_stored_and_the_last_gets_the_reply() {
+    const REQUESTS: &str = "messages-2/piece-calls.hex";
     if is_to_record(REQUESTS) {
         let ((callee, mut received), (sender, mut requests)) = (callee(), unbounded());
         let caller = network(1, Tap(Some((callee, sender))));
@@ -69,7 +64,18 @@ async fn pieces_of_version_2_are_stored_and_the_last_gets_the_reply() {
         network.send(1, Some(&"node:1".to_owned()), vec![Message::new(1, reply)]);
     };
     let (responses, ()) = tokio::join!(calls.try_collect::<Vec<_>>(), reply);
-    golden("byte-transport-2/responses.hex", &responses.unwrap());
+    golden("messages-2/piece-responses.hex", &responses.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_before_0_2_are_rejected_with_the_remedy() {
+    let (network, mut received) = callee();
+    for request in records("messages-1/calls.hex") {
+        let response = network.handle(request).await.unwrap();
+        assert!(String::from_utf8_lossy(&response).contains("stop all nodes"), "{response:?}");
+    }
+    received.close();
+    assert_eq!(received.next().await, None);
 }
 
 /// Node 1 asks for the schema, and sends each message and a snapshot.

@@ -16,25 +16,27 @@ fn first() -> HardState<Kv> {
 }
 
 /// Each later field alone, and all of them.
-fn second() -> [HardState<Kv>; 5] {
+fn second() -> [HardState<Kv>; 6] {
     let (cluster, contradicted_at) = (ClusterId::new(1 << 100), Some(LogId::new(4, 9)));
     [
         HardState { cluster, ..first() },
         HardState { promise_ms: 150, ..first() },
         HardState { contradicted_at, ..first() },
         HardState { diverged_at: Some(0), ..first() },
+        HardState { forfeited_ms: 600, ..first() },
         HardState {
             voted_for: None,
             cluster,
             promise_ms: 150,
             contradicted_at,
             diverged_at: Some(5),
+            forfeited_ms: 600,
             ..first()
         },
     ]
 }
 
-fn log_states() -> [LogState<Kv>; 5] {
+fn log_states() -> [LogState<Kv>; 6] {
     second().map(|hard_state| LogState { hard_state, purged: LogId::new(2, 5), last: LogId::new(3, 7) })
 }
 
@@ -82,21 +84,21 @@ fn version_1_opens_with_field_names_and_without() {
 
     // In postcard, the fields of the next value follow without a delimiter.
     let mut bytes = Vec::new();
-    PostcardCodec::encode(&(&named, second()[4], &named, 7_u64), &mut bytes).unwrap();
+    PostcardCodec::encode(&(&named, second()[5], &named, 7_u64), &mut bytes).unwrap();
     assert_eq!(
         PostcardCodec::decode::<(_, _, _, u64)>(&bytes).ok(),
-        Some((first(), second()[4], first(), 7))
+        Some((first(), second()[5], first(), 7))
     );
 }
 
 #[test]
 fn a_later_version_is_rejected() {
     let mut bytes = Vec::new();
-    PostcardCodec::encode(&second()[4], &mut bytes).unwrap();
+    PostcardCodec::encode(&second()[5], &mut bytes).unwrap();
     bytes[10] += 1;
     assert!(PostcardCodec::decode::<HardState<Kv>>(&bytes).is_err());
 
-    let bytes = second()[4].to_bytes::<PostcardCodec>().unwrap();
+    let bytes = second()[5].to_bytes::<PostcardCodec>().unwrap();
     let error = <LogId as ByteForm<Kv>>::from_bytes::<PostcardCodec>(bytes).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
 }

@@ -3,7 +3,6 @@
 mod bank;
 mod byte_form;
 mod byte_transport;
-mod compare;
 mod file_snapshots;
 mod hard_state;
 mod messages;
@@ -26,6 +25,7 @@ use bytes::Bytes;
 fn golden(name: &str, encoded: &[Vec<u8>]) -> Vec<Bytes> {
     if is_to_record(name) {
         let hex = |bytes: &Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
+        fs::create_dir_all(path(name).parent().unwrap()).unwrap();
         fs::write(path(name), encoded.iter().map(hex).collect::<String>()).unwrap();
     }
     let records = records(name);

@@ -4,10 +4,11 @@ use std::fmt::Debug;
 
 use futures::executor::block_on;
 use futures::{TryStreamExt, stream};
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
     AppliedState, ApplyBatch, ClusterId, Entries, Entry, EntryCodec, HardState, LogId, LogTime, Membership,
-    Payload, PostcardCodec, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions, Snapshot,
-    StoreId, TypeConfig, snapshot_stream,
+    Payload, PostcardCodec, RaftStateMachine, SessionId, SessionWrite, Sessions, Snapshot, StoreId,
+    TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::kv::{Command, Kv, Response};
 use openconsensus_memstore::{KvDisk, MemStateMachine};

@@ -1,4 +1,4 @@
-//! Three `kv` nodes of the previous release are upgraded one by one under load, and rolled back again.
+//! Three `kv` nodes are upgraded under load: by a full stop, or one by one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -24,10 +24,10 @@ fn pair(writer: usize, number: u64) -> (String, Vec<u8>) {
 }
 
 impl Load {
-    fn start(addresses: &[String]) -> Self {
+    fn start(addresses: &[String], options: &ClientOptions) -> Self {
         let mut load = Self { acknowledged: Arc::default(), stop: Arc::default(), writers: Vec::new() };
         for writer in 0..WRITERS {
-            let client = Client::new(addresses.to_vec(), ClientOptions::default());
+            let client = Client::new(addresses.to_vec(), options.clone());
             let (acknowledged, stop) = (load.acknowledged.clone(), load.stop.clone());
             load.writers.push(tokio::spawn(async move {
                 let mut slowest = Duration::ZERO;
@@ -79,15 +79,13 @@ struct Cluster<'a> {
     addresses: [String; 3],
     nodes: Vec<(&'a Program, Server)>,
     admin: Client,
-    /// Further flags for the nodes that start from now on.
-    options: &'static str,
 }
 
 impl<'a> Cluster<'a> {
     async fn start(program: &'a Program) -> Self {
         let addresses = addresses();
         let admin = Client::new(addresses.to_vec(), ClientOptions::default());
-        let mut cluster = Self { addresses, nodes: Vec::new(), admin, options: "" };
+        let mut cluster = Self { addresses, nodes: Vec::new(), admin };
         cluster.nodes = futures::future::join_all((0..3).map(|node| cluster.serve(node, program))).await;
         cluster.admin.with_timeout(DEADLINE).get("ready").await.unwrap();
         // The founder serves requests as the only voter, and cannot be replaced until the others have joined.
@@ -106,7 +104,7 @@ impl<'a> Cluster<'a> {
         let [a, b, c] = &self.addresses;
         let (id, address, store) = (node + 1, &self.addresses[node], ["wal", "redb", "wal"][node]);
         let identity = format!("--id {id} --listen {address} --init 1={a},2={b},3={c}");
-        let options = format!("--log-store {store} --election-timeout-ms 1000 {SMALL} {}", self.options);
+        let options = format!("--log-store {store} --election-timeout-ms 1000 {SMALL}");
         (program, program.serve(&format!("node-{id}"), &format!("{identity} {options}")).await)
     }
 
@@ -164,6 +162,21 @@ impl<'a> Cluster<'a> {
         self.catch_up(follower).await;
         self.admin.pause_elections(&self.addresses[third], false).await.unwrap();
     }
+
+    /// Ends `load`, and checks with the commands of `program` that each node has exactly the acknowledged pairs.
+    async fn assert_holds(&self, program: &Program, load: Load) {
+        let expected = load.finish().await;
+        let expected: String =
+            expected.iter().map(|(key, value)| format!("{key}\t{}\n", value.escape_ascii())).collect();
+        for (node, address) in self.addresses.iter().enumerate() {
+            self.catch_up(node).await;
+            let found = program
+                .run(&format!("scan --local --prefix load/ --limit 100000000 --endpoints {address}"))
+                .await;
+            let (pairs, expected_pairs) = (found.lines().count(), expected.lines().count());
+            assert!(found == expected, "node {} differs: {pairs} of {expected_pairs} pairs", node + 1);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,7 +185,7 @@ async fn a_rolling_upgrade_and_rollback_fail_no_write_and_lose_none() {
     let [old, new] = ["RELEASED_KV", "KV"].map(|variable| Program::from_env(variable, directory.path()));
     let mut cluster = Cluster::start(&old).await;
     let endpoints = cluster.addresses.join(",");
-    let load = Load::start(&cluster.addresses);
+    let load = Load::start(&cluster.addresses, &ClientOptions::default());
     load.advance().await;
 
     for (step, program) in [("upgraded", &new), ("rolled-back", &old)] {
@@ -194,59 +207,37 @@ async fn a_rolling_upgrade_and_rollback_fail_no_write_and_lose_none() {
         }
     }
 
-    let expected = load.finish().await;
-    let expected: String =
-        expected.iter().map(|(key, value)| format!("{key}\t{}\n", value.escape_ascii())).collect();
-    for (node, address) in cluster.addresses.iter().enumerate() {
-        cluster.catch_up(node).await;
-        let found =
-            old.run(&format!("scan --local --prefix load/ --limit 100000000 --endpoints {address}")).await;
-        assert!(
-            found == expected,
-            "node {} differs: {} of {} pairs",
-            node + 1,
-            found.lines().count(),
-            expected.lines().count()
-        );
-    }
+    cluster.assert_holds(&old, load).await;
 }
 
-/// `RELEASED_KV` must be a release without these features.
+/// The writers outwait the stop, so their sessions span the upgrade.
 #[tokio::test(flavor = "multi_thread")]
-async fn witnesses_zones_and_compression_wait_for_every_member() {
+async fn a_full_stop_upgrades_killed_nodes_and_loses_no_write() {
     let directory = tempfile::tempdir().unwrap();
     let [old, new] = ["RELEASED_KV", "KV"].map(|variable| Program::from_env(variable, directory.path()));
     let mut cluster = Cluster::start(&old).await;
-    let (endpoints, load) = (cluster.addresses.join(","), Load::start(&cluster.addresses));
-    cluster.options = "--compress";
-    cluster.switch(0, &new, &load).await;
-    // The earlier release gets this snapshot uncompressed.
-    cluster.options = "";
-    cluster.send_snapshot(0, 2, &load).await;
+    let load =
+        Load::start(&cluster.addresses, &ClientOptions { timeout: DEADLINE, ..ClientOptions::default() });
+    load.advance().await;
 
-    let [address] = addresses();
-    let _witness = new.serve("witness", &format!("--id 4 --listen {address} --join --witness {SMALL}")).await;
-    let changes = [format!("member add 4={address}"), "zones set a 1".into()]
-        .map(|change| format!("{change} --endpoints {endpoints}"));
-    for change in &changes {
-        until("a rejection", async || {
-            cluster.lead(0).await;
-            let error = new.try_run(change).await.expect_err("two members lack support");
-            error
-                .contains("nodes {2, 3} run a release without witnesses and zones")
-                .then_some(())
-                .ok_or(error)
-        })
-        .await;
-    }
-    cluster.lead(1).await;
-    new.try_run(&changes[0]).await.expect_err("an earlier leader cannot add a witness");
+    // An operator tries a rolling upgrade first. The other two serve on, and both sides say what to do.
+    cluster.lead(0).await;
+    cluster.nodes[0].1.process.kill().await.unwrap();
+    cluster.nodes[0] = cluster.serve(0, &new).await;
+    let before = cluster.status(0).await.last_index;
+    load.advance().await;
+    let is_told = |node: usize| cluster.nodes[node].1.process.read_log().unwrap().contains("stop all nodes");
+    until("the remedy in the logs", async || {
+        (is_told(0) && (is_told(1) || is_told(2))).then_some(()).ok_or(())
+    })
+    .await;
+    assert_eq!(cluster.status(0).await.last_index, before, "it has accepted entries of the earlier release");
 
-    for node in [1, 2] {
-        cluster.switch(node, &new, &load).await;
+    for (_, server) in &mut cluster.nodes {
+        server.process.kill().await.unwrap();
     }
-    for change in &changes {
-        until("the change", async || new.try_run(change).await).await;
-    }
-    load.finish().await;
+    cluster.nodes = futures::future::join_all((0..3).map(|node| cluster.serve(node, &new))).await;
+    load.advance().await;
+    cluster.send_snapshot(1, 2, &load).await;
+    cluster.assert_holds(&new, load).await;
 }

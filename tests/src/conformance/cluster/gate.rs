@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, Membership, Message, Receiver,
+    BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, Membership, Message, Receiver,
     SnapshotStream, TypeConfig, WeakRaft,
 };
 

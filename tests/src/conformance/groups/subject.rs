@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
     AppliedState, ApplyBatch, Entries, Entry, GroupId, Groups, HardState, LogId, LogState, Payload,
-    RaftLogReader, RaftLogStorage, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions,
-    StoreId, Term, TypeConfig,
+    RaftLogReader, RaftLogStorage, RaftStateMachine, SessionId, SessionWrite, Sessions, StoreId, Term,
+    TypeConfig,
 };
 
 use super::GroupsFactory;

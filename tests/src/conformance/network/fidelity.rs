@@ -4,7 +4,8 @@ use std::mem::{discriminant, take};
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
-use openconsensus::{Between, Message, TypeConfig};
+use openconsensus::wire::Route;
+use openconsensus::{Message, TypeConfig};
 
 use super::NetworkFactory;
 use super::member::{Member, append};
@@ -70,7 +71,7 @@ where
 /// Starts the hosts of two nodes with large ids, or else nodes 1 and 2: a factory that derives ports from ids may panic.
 async fn start_pair<C: TypeConfig, F: NetworkFactory<C>>(
     factory: &F,
-) -> (Member<C, F>, Member<C, F>, Between<C>) {
+) -> (Member<C, F>, Member<C, F>, Route<C>) {
     let [_, from, to, ..] = Values::new(factory, Scale::Large).ids;
     let start =
         |id| AssertUnwindSafe(Member::start_as(factory, C::host(id), None, Recorder::new())).catch_unwind();
@@ -78,12 +79,12 @@ async fn start_pair<C: TypeConfig, F: NetworkFactory<C>>(
         && let Ok(a) = start(from).await
     {
         match start(to).await {
-            Ok(b) => return (a, b, Between { from, to }),
+            Ok(b) => return (a, b, Route { from, to }),
             Err(_) => drop(a.stop(factory).await),
         }
     }
     let (a, b) = (Member::start(factory, 1).await, Member::start(factory, 2).await);
-    let route = Between { from: a.id, to: b.id };
+    let route = Route { from: a.id, to: b.id };
     (a, b, route)
 }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, Body, LogId, MaybeSend, Message, RaftNetwork, TypeConfig};
+use openconsensus::wire::Body;
+use openconsensus::{AsyncRuntime, LogId, MaybeSend, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
 use super::recorder::{Received, Recorder};
@@ -147,7 +148,7 @@ pub(super) fn spawn<T: MaybeSend + 'static>(
 }
 
 pub(super) fn heartbeat<C: TypeConfig>(round: u64) -> Message<C> {
-    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO })
+    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
 }
 
 /// An append of one entry at `index` with a command of `bytes` bytes.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
-use openconsensus::{Body, LogId, Message, RaftNetwork, TypeConfig};
+use openconsensus::wire::Body;
+use openconsensus::{LogId, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
 use super::member::{Member, append, eventually, heartbeat, spawn};

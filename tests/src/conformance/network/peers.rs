@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use openconsensus::{AsyncRuntime, Body, Introduction, Message, RaftNetwork, TypeConfig};
+use openconsensus::wire::{Body, NodeIdentity};
+use openconsensus::{AsyncRuntime, Message, RaftNetwork, TypeConfig};
 
 use super::NetworkFactory;
 use super::member::{Member, eventually, heartbeat};
@@ -173,7 +174,11 @@ where
             a.heartbeats(&foreign).contains(&round)
         })
         .await?;
-        let response = Body::IdentityResponse { question: 0, who: Introduction::default() };
+        let response = Body::IdentityResponse {
+            request_id: None,
+            who: Box::<NodeIdentity>::default(),
+            deployment: Default::default(),
+        };
         a.network.send(member.id, None, vec![Message::new(0, response)]);
         a.send(&member, vec![heartbeat(round)]);
         eventually(factory, "a heartbeat to the member with its id", "it arrives", || {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::poll_fn;
+use openconsensus::wire::Body;
 use openconsensus::{
-    Body, BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, Message, Receiver, SnapshotStream,
-    TypeConfig,
+    BoxFuture, Fatal, InstallSnapshot, InstallSnapshotResponse, Message, Receiver, SnapshotStream, TypeConfig,
 };
 
 use crate::conformance::silence::Silence;

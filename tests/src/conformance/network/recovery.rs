@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 
-use openconsensus::{AsyncRuntime, Body, Index, LogId, Message, TypeConfig};
+use openconsensus::wire::Body;
+use openconsensus::{AsyncRuntime, Index, LogId, Message, TypeConfig};
 
 use super::NetworkFactory;
 use super::member::{Member, append, eventually, heartbeat};

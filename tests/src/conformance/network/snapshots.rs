@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::mpsc;
 use futures::future::select;
+use openconsensus::wire::ReceivedSnapshot;
 use openconsensus::{
-    AsyncRuntime, Fatal, InstallSnapshotResponse, NetworkError, RaftNetwork, ReceivedSnapshot, TypeConfig,
-    snapshot_stream,
+    AsyncRuntime, Fatal, InstallSnapshotResponse, NetworkError, RaftNetwork, TypeConfig, snapshot_stream,
 };
 
 use super::NetworkFactory;

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures::channel::oneshot;
 use futures::{StreamExt, stream};
+use openconsensus::wire::{Recipient, SnapshotPart};
 use openconsensus::{
     ClusterId, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipAt, NetworkError, RaftNetwork,
-    Recipient, SnapshotMeta, SnapshotPart, SnapshotStream, StoreId, TypeConfig, snapshot_stream,
+    SnapshotMeta, SnapshotStream, StoreId, TypeConfig, snapshot_stream,
 };
 
 use super::NetworkFactory;
@@ -46,8 +47,11 @@ pub(super) fn request<C: TypeConfig, F: NetworkFactory<C>>(
 ) -> InstallSnapshot<C> {
     let membership = MembershipAt { log_id: LogId::new(1, 3), membership: membership(factory, number) };
     let last = LogId::new(2, 50 + number);
-    let part =
-        SnapshotPart { transfer: 1 << 60 | number, start: 1000 * number, is_question: size_bytes == Some(0) };
+    let part = SnapshotPart {
+        transfer: 1 << 60 | number,
+        start: 1000 * number,
+        is_offset_probe: size_bytes == Some(0),
+    };
     let size_bytes = size_bytes.map(|remaining| part.start + remaining);
     let meta = SnapshotMeta { last, time: time(last.index), membership, size_bytes };
     let recipient = Recipient {

@@ -3,25 +3,37 @@
 //! The compiler cannot list the variants of a non-exhaustive enum here. The tests with planted bugs get them from serde, and fail if
 //! one has no sample.
 
+use openconsensus::wire::{
+    AppendResult, Body, Compare, DigestStatus, HealthReport, HostIdentity, HostMessage, NodeIdentity,
+    Quiesce, ReceivedSnapshot, Recipient, Route, SnapshotPart, Speed, TransferRejection, TransferStatus,
+    VoteKind, VoterClock, WriteRejection, WriteResult,
+};
 use openconsensus::{
-    AppendResult, Between, Body, ChangeMembershipError, Compare, Condition, DigestStatus, Entries, Entry,
-    InstallSnapshot, InstallSnapshotResponse, Introduction, JoinError, LogId, MembershipChange, Message,
-    Payload, ReceivedSnapshot, Recipient, Rest, SnapshotMeta, SnapshotPart, StateDigest, TransferAnswer,
-    TransferRefusal, TypeConfig, VoteKind, WriteAnswer,
+    ChangeMembershipError, Condition, DeploymentId, Entries, Entry, HealthFault, InstallSnapshot,
+    InstallSnapshotResponse, JoinError, LogId, LogTime, MembershipChange, Message, Payload, SnapshotMeta,
+    StateDigest, TypeConfig,
 };
 
 use super::values::{BOUNDARIES, SHAPES, Scale, Values};
 
 impl<C: TypeConfig> Values<'_, C> {
     /// Every variant, with both values of every flag and option.
-    pub(in crate::conformance) fn messages(&mut self, route: Between<C>) -> Vec<Message<C>> {
-        let groups = [self.replication(), self.writes(), self.elections(), self.hosting(), self.changes()];
+    pub(in crate::conformance) fn messages(&mut self, route: Route<C>) -> Vec<Message<C>> {
+        let groups = [
+            self.replication(),
+            self.writes(),
+            self.elections(),
+            self.health(),
+            self.identities(),
+            self.hosting(),
+            self.changes(),
+        ];
         let message = |(at, body): (usize, Body<C>)| {
             let term = match &body {
                 Body::Append { prev, .. } => prev.term + SHAPES + 1,
                 _ => self.number(),
             };
-            Message { recipient: self.recipient(), between: (at % 3 != 1).then_some(route), term, body }
+            Message { recipient: self.recipient(), route: (at % 3 != 1).then_some(route), term, body }
         };
         groups.into_iter().flatten().enumerate().map(message).collect()
     }
@@ -31,10 +43,10 @@ impl<C: TypeConfig> Values<'_, C> {
         &mut self,
         leader: C::NodeId,
         meta: SnapshotMeta<C>,
-        is_question: bool,
+        is_offset_probe: bool,
     ) -> InstallSnapshot<C> {
         let start = meta.size_bytes.unwrap_or_else(|| self.number());
-        let part = SnapshotPart { transfer: self.bits(), start, is_question };
+        let part = SnapshotPart { transfer: self.bits(), start, is_offset_probe };
         InstallSnapshot { recipient: self.recipient(), term: meta.last.term + 8, leader, meta, part }
     }
 
@@ -76,17 +88,80 @@ impl<C: TypeConfig> Values<'_, C> {
             Body::AppendResponse { result: AppendResult::Matched { matched: self.number() } },
             Body::AppendResponse { result: conflict },
             Body::AppendResponse { result: AppendResult::StaleTerm },
-            Body::Heartbeat { round: self.number(), commit, matched: self.log_id() },
-            Body::HeartbeatResponse {
+            Body::Heartbeat {
                 round: self.number(),
-                promise_ms: self.number(),
-                election_timeout_ms: self.number(),
+                commit,
+                matched: self.log_id(),
+                forfeited_ms: self.number(),
             },
+            self.heartbeat_response(false),
+            self.heartbeat_response(true),
             Body::Commit { commit },
             Body::ReadRequest { read: self.number(), by_lease: false },
             Body::ReadRequest { read: self.number(), by_lease: true },
             Body::ReadResponse { read: self.bits(), index: self.number() },
+            Body::CommitQuery { request_id: self.bits() },
+            Body::CommitQueryResponse { request_id: self.bits(), index: self.number() },
         ]
+    }
+
+    fn heartbeat_response(&mut self, has_clock: bool) -> Body<C> {
+        Body::HeartbeatResponse {
+            round: self.number(),
+            promise_ms: self.number(),
+            election_timeout_ms: self.number(),
+            wall: self.clock(has_clock),
+        }
+    }
+
+    fn clock(&mut self, is_known: bool) -> Option<LogTime> {
+        is_known.then(|| LogTime::from_millis(self.number()))
+    }
+
+    fn health(&mut self) -> Vec<Body<C>> {
+        let mut bodies =
+            vec![Body::TrialRequest { trial: self.bits() }, Body::TrialResponse { trial: self.bits() }];
+        for flag in [false, true] {
+            let mut report = HealthReport {
+                purged: flag.then(|| self.number()),
+                has_paused_elections: flag,
+                ..HealthReport::default()
+            };
+            report.health.applied = flag.then(|| self.number());
+            report.health.apply_delay_ms = self.number() & u64::from(u32::MAX);
+            report.health.fault = flag.then_some(HealthFault::SnapshotStalled);
+            bodies.extend([
+                Body::Health(Box::new(report)),
+                Body::NeededEntries { after: flag.then(|| self.number()) },
+                Body::SpeedRequest { needs_fixed_time: flag },
+                Body::Speed(Speed {
+                    fsync: 0.25,
+                    call: 1.5,
+                    entry: 1.0 / 1024.0,
+                    has_paused_elections: flag,
+                }),
+                Body::TrialInvitation { is_to_lead: flag },
+                Body::LeadershipClaim { is_by_priority: flag },
+            ]);
+        }
+        bodies
+    }
+
+    fn identities(&mut self) -> Vec<Body<C>> {
+        let mut bodies = vec![Body::RemovalQuery, Body::AdditionDiscarded { last: self.log_id() }];
+        for flag in [false, true] {
+            let (store, cluster, wall) = (self.store(), self.cluster(), self.clock(flag));
+            let who =
+                Box::new(NodeIdentity { store, cluster, is_bootstrapping: flag, is_returning: !flag, wall });
+            let deployment = DeploymentId::new(self.wide_bits());
+            let application_data = if flag { vec![0, 0xff, 7] } else { Vec::new() };
+            bodies.extend([
+                Body::IdentityRequest { request_id: self.bits(), deployment, application_data },
+                Body::IdentityResponse { request_id: flag.then(|| self.bits()), who, deployment },
+                Body::Removed { campaign: flag.then(|| self.bits()), membership: self.log_id() },
+            ]);
+        }
+        bodies
     }
 
     fn writes(&mut self) -> Vec<Body<C>> {
@@ -111,24 +186,42 @@ impl<C: TypeConfig> Values<'_, C> {
             }
         }
         let responses = [
-            WriteAnswer::Appended { first: self.log_id() },
-            WriteAnswer::Busy { bytes: self.bits(), limit: self.bits() },
-            WriteAnswer::Outdated { term: self.number(), last: self.number() },
-            WriteAnswer::NotLeader,
+            WriteResult::Appended { first: self.log_id() },
+            WriteResult::Busy { bytes: self.bits(), limit: self.bits() },
+            WriteResult::Outdated { term: self.number(), last: self.number() },
+            WriteResult::NotLeader,
         ];
         bodies.extend(responses.map(|answer| Body::WriteResponse { number: self.bits(), answer }));
+        let rejections = [
+            WriteRejection::SchemaUnsupported { reason: self.text() },
+            WriteRejection::ZonesUnavailable { reason: self.text() },
+        ];
+        bodies.extend(
+            rejections.map(Box::new).map(|rejection| Body::WriteRejected { number: self.bits(), rejection }),
+        );
         bodies
     }
 
     fn elections(&mut self) -> Vec<Body<C>> {
-        let removed = Body::Removed { campaign: self.bits(), membership: self.log_id() };
-        let mut bodies = vec![Body::TimeoutNow, Body::TimeoutNowDeclined, removed];
+        let begun = Body::TransferBegun { target: self.ids[1] };
+        let mut bodies = vec![
+            Body::TimeoutNow,
+            Body::TimeoutNowDeclined,
+            begun,
+            Body::TransferDrained,
+            Body::TransferAborted,
+        ];
         for kind in [VoteKind::Pre, VoteKind::Normal, VoteKind::Transfer] {
             bodies.push(Body::VoteRequest { kind, campaign: self.bits(), last: self.log_id() });
             bodies.extend([false, true].map(|granted| Body::VoteResponse {
                 kind,
                 campaign: self.bits(),
                 granted,
+                clock: granted.then(|| {
+                    let is_known = kind != VoteKind::Transfer;
+                    let (wall, log_time) = (self.clock(is_known), self.clock(is_known));
+                    Box::new(VoterClock { wall, log_time, forfeited_ms: self.number() })
+                }),
             }));
         }
         let target = self.ids[1];
@@ -136,35 +229,46 @@ impl<C: TypeConfig> Values<'_, C> {
             [None, Some(target)].map(|target| Body::TransferRequest { transfer: self.bits(), target }),
         );
         let rejections = [
-            TransferRefusal::InProgress { target },
-            TransferRefusal::NotAVoter { target },
-            TransferRefusal::NoTarget,
-            TransferRefusal::NotActive { target },
-            TransferRefusal::TooFarBehind { target, behind: self.bits(), limit: self.bits() },
-            TransferRefusal::TimedOut { target },
-            TransferRefusal::Declined { target },
+            TransferRejection::InProgress { target },
+            TransferRejection::NotAVoter { target },
+            TransferRejection::NoTarget,
+            TransferRejection::NotActive { target },
+            TransferRejection::TooFarBehind { target, behind: self.bits(), limit: self.bits() },
+            TransferRejection::TimedOut { target },
+            TransferRejection::Declined { target },
         ];
-        let accepted = [TransferAnswer::Begun { target }, TransferAnswer::Leads { leader: target }];
-        let responses = accepted.into_iter().chain(rejections.map(TransferAnswer::Refused));
+        let accepted = [TransferStatus::Begun { target }, TransferStatus::Leads { leader: target }];
+        let responses = accepted.into_iter().chain(rejections.map(TransferStatus::Refused));
         bodies.extend(responses.map(|answer| Body::TransferResponse { transfer: self.bits(), answer }));
         bodies
     }
 
-    /// Quiescence, identities and replica comparison.
+    /// Quiescence, host heartbeats and replica comparison.
     fn hosting(&mut self) -> Vec<Body<C>> {
         let compare = |message| Body::Compare(Box::new(message));
         let mut bodies = vec![
-            Body::Rest(Rest::Offered { round: self.number(), last: self.log_id() }),
-            Body::Rest(Rest::Begun { round: self.number(), last: self.log_id() }),
-            Body::Rest(Rest::Over),
-            Body::Rest(Rest::Beat { process: self.bits() }),
-            Body::IdentityRequest { question: self.bits() },
+            Body::Quiesce(Quiesce::Request { round: self.number(), last: self.log_id() }),
+            Body::Quiesce(Quiesce::Ack { round: self.number(), last: self.log_id() }),
+            Body::Quiesce(Quiesce::Wake),
+            Body::Host(Box::new(HostMessage::Buckets {
+                incarnation: self.bits(),
+                first: self.bits() as u32,
+                digests: std::array::from_fn(|_| self.bits() as u32),
+            })),
+            compare(Compare::Poll),
             compare(Compare::Request { number: self.number(), index: self.number() }),
             compare(Compare::NoMajority { number: self.number() }),
         ];
         for flag in [false, true] {
-            let who = Introduction { store: self.store(), cluster: self.cluster(), is_founding: flag };
-            bodies.push(Body::IdentityResponse { question: self.bits(), who });
+            let mut identity = HostIdentity::default();
+            identity.deployment = DeploymentId::new(self.wide_bits());
+            (identity.store, identity.incarnation) = (self.store(), self.bits());
+            bodies.push(Body::Host(Box::new(HostMessage::Heartbeat {
+                identity,
+                digest: self.bits(),
+                wants_response: flag,
+                fault: flag.then_some(HealthFault::DiskFull),
+            })));
             bodies.push(compare(Compare::Verdict { number: self.number(), has_diverged: flag }));
         }
         for status in [

@@ -6,9 +6,11 @@ use std::array;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
+use openconsensus::unstable::MembershipFields;
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
-    ClusterId, Entries, Entry, HardState, Index, LogId, LogTime, Membership, MembershipAt, MembershipFields,
-    Payload, SessionCommand, SessionId, SessionWrite, SnapshotMeta, StoreId, TypeConfig,
+    ClusterId, Entries, Entry, HardState, Index, LogId, LogTime, Membership, MembershipAt, Payload,
+    SessionId, SessionWrite, SnapshotMeta, StoreId, TypeConfig,
 };
 
 use super::Samples;
@@ -233,14 +235,16 @@ pub(in crate::conformance) fn hard_states<C: TypeConfig>(samples: &impl Samples<
     let promised = HardState { promise_ms: 150, ..claimed };
     let contradicted = HardState { contradicted_at: Some(LogId::new(4, 9)), ..promised };
     let diverged = HardState { diverged_at: Some(0), ..contradicted };
+    let forfeited = HardState { forfeited_ms: 600, ..diverged };
     let extreme = HardState {
         cluster: ClusterId::new(u128::MAX),
         promise_ms: NUMBER_MAX,
         contradicted_at: Some(LogId::new(high, NUMBER_MAX)),
         diverged_at: Some(NUMBER_MAX),
+        forfeited_ms: NUMBER_MAX,
         ..plain
     };
-    states.splice(7..7, [claimed, promised, contradicted, diverged, extreme, plain]);
+    states.splice(7..7, [claimed, promised, contradicted, diverged, forfeited, extreme, plain]);
     states
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
-    AppliedState, ApplyBatch, Entries, Entry, Index, LogId, Payload, RaftStateMachine, SessionCommand,
-    SessionId, SessionWrite, Sessions, TypeConfig,
+    AppliedState, ApplyBatch, Entries, Entry, Index, LogId, Payload, RaftStateMachine, SessionId,
+    SessionWrite, Sessions, TypeConfig,
 };
 
 use super::StateMachineFactory;

@@ -4,9 +4,10 @@ use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
+use openconsensus::unstable::probe_session_rows;
+use openconsensus::wire::SessionCommand;
 use openconsensus::{
-    Entry, Index, LogId, Payload, RaftStateMachine, SessionCommand, SessionId, SessionWrite, Sessions,
-    TypeConfig,
+    Entry, Index, LogId, Payload, RaftStateMachine, SessionId, SessionWrite, Sessions, TypeConfig,
 };
 
 use super::StateMachineFactory;
@@ -29,7 +30,7 @@ where
     let scenario = Scenario::record(factory, 1).await?;
     if scenario.sessions[0].is_none() {
         let (mut subject, (mut batch, _)) = (Subject::new(factory, &scenario).await?, scenario.batch(0, 10));
-        let are_rows_taken = batch.probe_session_rows();
+        let are_rows_taken = probe_session_rows(&mut batch);
         ensure_ok("applying the first entries", subject.machine().apply(batch).await)?;
         ensure(
             !are_rows_taken.load(Ordering::Relaxed),

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openconsensus::NodeOptions;
-
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
 /// The default is plain full nodes, without zones or priorities, under transient faults.
@@ -21,12 +19,10 @@ pub(in crate::sim_runtime) struct Features {
     pub(super) commit_zones: u32,
     /// The election priority of each machine, likewise.
     pub(super) priorities: Vec<u32>,
-    pub(super) node_options: NodeOptions,
+    pub(super) batching_ms: u64,
     pub(super) has_batching: bool,
     /// Whether nodes are told that their disks are full.
     pub(in crate::sim_runtime) has_full_disks: bool,
-    /// The nodes whose links lose what release 0.1.3 neither sends nor understands.
-    pub(in crate::sim_runtime) old_nodes: BTreeSet<u64>,
     /// Without one, messages travel on the links themselves.
     pub(super) transport: Option<Transport>,
     /// Whether state machines make their state durable, and have snapshots only on demand.
@@ -104,7 +100,7 @@ impl Features {
             zones: (0..machines).filter(|_| 0 < zones).map(|_| ZONES[random.usize(..zones)]).collect(),
             commit_zones: [1, 2, 2, 2, 3][random.usize(..5)],
             priorities: (0..machines).map(|_| random.u32(..=priority_max)).collect(),
-            node_options: NodeOptions::default().follower_batching_ms(batching_ms),
+            batching_ms,
             has_batching,
             transport: None,
             is_stored_once: false,
@@ -113,11 +109,6 @@ impl Features {
                 0 | 1 => Phases::Transient,
                 2 | 3 => Phases::Lasting,
                 _ => Phases::Both,
-            },
-            old_nodes: if random.u8(..5) == 0 {
-                (1..=machines).filter(|_| random.bool()).collect()
-            } else {
-                BTreeSet::new()
             },
         }
     }

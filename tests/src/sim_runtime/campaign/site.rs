@@ -91,20 +91,19 @@ impl Program<RankedKv, Stores> for Site {
             inner: network,
             filter: self.filter.clone(),
             features: self.features.clone(),
-            led: Mutex::default(),
         };
         let network = Endpoint::new(self, links, &runtime, &config.tuning);
         let endpoint = network.clone();
-        let (options, is_hosted) = (self.features.node_options.clone(), self.features.is_hosted);
+        let is_hosted = self.features.is_hosted;
         let start = async move {
             if is_hosted {
-                let options = HostOptions::default().nodes(options).workers(runtime.generator().usize(1..=3));
+                let options = HostOptions::default().workers(runtime.generator().usize(1..=3));
                 return Host::start_with(id, config, runtime, network, watched, options)
                     .await
                     .map(Process::Host);
             }
             let (log, machine) = watched.open(ONLY_GROUP, id).await.expect("stores in memory always open");
-            Raft::start_with(id, config, runtime, network, log, machine, options).await.map(Process::Node)
+            Raft::start(id, config, runtime, network, log, machine).await.map(Process::Node)
         };
         (stores, Box::pin(async move { start.await.inspect(|process| endpoint.attach(process)) }))
     }

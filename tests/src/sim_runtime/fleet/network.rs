@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use openconsensus::wire::Route;
 use openconsensus::{
-    AnyError, Between, BoxFuture, CommandGuard, Fatal, GroupId, Host, InstallSnapshot,
-    InstallSnapshotResponse, MaybeSend, Message, NetworkError, Raft, RaftNetwork, Receiver, Schema,
-    SnapshotStream,
+    AnyError, BoxFuture, CommandGuard, Fatal, GroupId, Host, InstallSnapshot, InstallSnapshotResponse,
+    MaybeSend, Message, NetworkError, Raft, RaftNetwork, Receiver, Schema, SnapshotStream,
 };
 
 use super::App;
@@ -52,7 +52,7 @@ impl<W: App, C: App> RaftNetwork<C> for Port<W> {
         let mut messages: Vec<Message<W>> = W::convert(messages);
         messages.retain_mut(|message| {
             if let Some((group, from)) = self.node {
-                (message.recipient.group, message.between) = (group, Some(Between { from, to: peer }));
+                (message.recipient.group, message.route) = (group, Some(Route { from, to: peer }));
             }
             lock(&self.links).delivers(self.machine, peer, message)
         });
@@ -111,7 +111,7 @@ impl<W: App, C: App> Receiver<W> for Program<C> {
         Box::pin(async move {
             for mut message in messages {
                 if let Some(raft) = self.get(std::mem::take(&mut message.recipient.group)) {
-                    let _stopped = raft.receive(message.between.take().unwrap().from, vec![message]).await;
+                    let _stopped = raft.receive(message.route.take().unwrap().from, vec![message]).await;
                 }
             }
             Ok(())

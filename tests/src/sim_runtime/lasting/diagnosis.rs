@@ -105,7 +105,6 @@ fn expected_faults(view: &View<'_>, leader: u64, id: u64) -> Vec<HealthFault> {
         Fault::StalledFsync if view.group.id() == BUSY => &[DiskStalled],
         // An append is overdue before the node's own stall timeout has passed. In the idle group the first one may come late.
         Fault::StalledFsync => &[DiskStalled, LogLagging],
-        Fault::DiskFull if view.site.features.old_nodes.contains(&leader) => &[],
         Fault::DiskFull => &[DiskFull],
         Fault::SlowFsync(_) => &[DiskSlow, DiskStalled, LogLagging],
         Fault::LongInstall(_) => &[LogLagging],

@@ -110,9 +110,9 @@ impl Faults {
             faults.sick.sort_by_key(|(_, fault)| matches!(fault, Fault::SlowApply(_)));
             if site.features.has_full_disks {
                 let id = if random.bool() { leader } else { members[random.usize(..members.len())] };
-                // A restart forgets the report, and an old node gets none.
+                // A restart forgets the report.
                 let restarts = faults.has(id, |fault| matches!(fault, Fault::LongInstall(_)));
-                if !restarts && !site.features.old_nodes.contains(&id) {
+                if !restarts {
                     faults.sick.push((id, Fault::DiskFull));
                 }
             }

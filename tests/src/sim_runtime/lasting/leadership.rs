@@ -74,20 +74,6 @@ impl Leaders {
         })
     }
 
-    pub(super) fn has_changed(&self, view: &View<'_>) -> bool {
-        self.history.first().map(|first| first.term) != view.leader.as_ref().map(|leader| leader.term)
-    }
-
-    /// Whether the leader at the start has been able to commit ever since, and has no reason to yield to a priority.
-    pub(super) fn is_first_able(&self, view: &View<'_>) -> bool {
-        let is_able = |first: &Leadership| {
-            self.always_able.contains(&first.id)
-                && view.able.contains(&first.id)
-                && view.site.nat.lost_call_at(first.id).is_none()
-        };
-        self.history.first().is_some_and(is_able) && !self.site.features.has_priorities()
-    }
-
     /// Returns since when the current leader leads, if writes are owed.
     pub(super) fn check(&mut self, view: &View<'_>) -> Option<Duration> {
         self.always_able.retain(|id| view.able.contains(id));
@@ -138,12 +124,10 @@ impl Leaders {
 
 /// The time in which `leader` must hand over, if it is slow. Either fault costs each write over half an election timeout.
 fn transfer_max(view: &View<'_>, leader: &RaftMetrics<RankedKv>) -> Option<Duration> {
-    // It compares its speed with that of the voters that it reaches, which old nodes do not report.
+    // It compares its speed with that of the voters that it reaches.
     let is_peer = |peer: u64| view.able.contains(&peer) && view.faults.is_connected(leader.id, peer);
     let membership = &leader.membership.membership;
-    let can_compare = view.site.features.old_nodes.is_empty()
-        && membership.is_quorum(is_peer)
-        && membership.full_voters().any(is_peer);
+    let can_compare = membership.is_quorum(is_peer) && membership.full_voters().any(is_peer);
     let call = view.faults.of(leader.id).filter_map(|fault| match fault {
         Fault::SlowApply(time) => Some(*time),
         Fault::SlowFsync(time) if can_compare => Some(*time),

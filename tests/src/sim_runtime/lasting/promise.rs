@@ -135,7 +135,7 @@ impl Promise {
     pub(super) fn tick(&mut self, faults: &Faults, is_busy: bool) {
         let (group, site) = (self.group.clone(), self.site.clone());
         let mut view = View::new(&group, &site, faults, self.commit_zones, is_busy);
-        if view.owed == Owed::Reads && self.leaders.has_lost_one(&view) || self.exceeds_old_promise(&view) {
+        if view.owed == Owed::Reads && self.leaders.has_lost_one(&view) {
             view.owed = Owed::Nothing;
         }
         if self.owed.is_none_or(|(owed, _)| owed != view.owed) {
@@ -196,22 +196,6 @@ impl Promise {
     pub(super) fn events(&self) -> Vec<&'static str> {
         let events = [(Owed::Writes, EVENTS[0]), (Owed::Reads, EVENTS[1])].into_iter();
         events.filter(|(owed, _)| self.checked.contains(owed)).map(|(_, event)| event).collect()
-    }
-
-    /// Release 0.1.3 keeps the whole promise only without witnesses and a zone rule. With them, it survives crashes and a leader that can
-    /// commit stays, but a new leader serves no reads in a zone outage. A cluster with such nodes must do as well.
-    fn exceeds_old_promise(&self, view: &View<'_>) -> bool {
-        let features = &self.site.features;
-        let is_plain = self.commit_zones <= 1 && features.witnesses.is_empty();
-        if features.old_nodes.is_empty() || is_plain {
-            return false;
-        }
-        let has_only_crashes = view.faults.sick.iter().all(|(_, fault)| *fault == Fault::Down);
-        match view.owed {
-            Owed::Writes => !has_only_crashes && !self.leaders.is_first_able(view),
-            Owed::Reads => !has_only_crashes || self.leaders.has_changed(view),
-            Owed::Nothing => false,
-        }
     }
 
     /// Calls a node that should serve, and now and then any node. A leader with a broken link to a healthy node may still have a

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openconsensus::{
-    Config, FreeSpace, HealthFault, Host, HostOptions, NodeOptions, ProgressName, Raft, TokioRuntime,
-};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::{Config, FreeSpace, HealthFault, Host, Raft, SnapshotPolicy, TokioRuntime};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemGroups, MemLog, MemStateMachine};
 use openconsensus_tests::{
@@ -18,8 +17,12 @@ use crate::{run_for_ms, write_bulk};
 
 /// Snapshots often, keeps nothing for its own sake, and is patient with a stalled transfer.
 fn config() -> Config {
-    let mut config =
-        Config { snapshot_after_entries: Some(50), log_keep_entries: 0, ..ClusterOptions::config() };
+    let mut config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(50),
+        log_keep_entries: 0,
+        ..ClusterOptions::config()
+    };
     config.tuning.heartbeat_interval_ms = None;
     config.tuning.snapshot_progress_timeout_ms = 3_600_000;
     config
@@ -103,15 +106,13 @@ fn held_bytes(raft: &Raft<Kv>) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn held_log_fits_the_free_space_unless_a_limit_is_set() {
-    let explicit = NodeOptions::default().log_hold_bytes_max(500_000);
-    for (options, limits) in [(NodeOptions::default(), [400_000, 100_000]), (explicit, [500_000; 2])] {
+    for (bytes_max, limits) in [(None, [400_000, 100_000]), (Some(500_000), [500_000; 2])] {
         let cluster = Cluster::new(ClusterOptions { config: config(), ..ClusterOptions::default() });
         let (network, free) = (cluster.network(), FreeSpace::new(0));
         let (log, machine) =
             (FaultyLog::gauged(MemLog::new(), free.clone()), MemStateMachine::volatile(&KvDisk::new()));
-        let raft = Raft::start_with(1, config(), TokioRuntime, network.node(1), log, machine, options)
-            .await
-            .unwrap();
+        let raft =
+            Raft::start(1, holding(bytes_max), TokioRuntime, network.node(1), log, machine).await.unwrap();
         network.connect(raft.clone());
         stall_snapshots(network);
         cluster.start(2).await;
@@ -158,8 +159,7 @@ async fn groups_of_a_host_share_the_limit_of_the_held_log() {
     let (network, mut hosts) = (MemNetwork::new(1), Vec::new());
     stall_snapshots(&network);
     for id in 1..=2 {
-        let options = HostOptions::default().nodes(NodeOptions::default().log_hold_bytes_max(LIMIT));
-        let host = Host::start_with(id, config(), TokioRuntime, network.node(id), MemGroups::new(), options)
+        let host = Host::start(id, holding(Some(LIMIT)), TokioRuntime, network.node(id), MemGroups::new())
             .await
             .unwrap();
         network.connect_receiver(id, Arc::new(host.clone()));
@@ -178,4 +178,10 @@ async fn groups_of_a_host_share_the_limit_of_the_held_log() {
     }
     let held: Vec<u64> = leaders.iter().map(held_bytes).collect();
     assert!(held.iter().sum::<u64>() <= LIMIT && held.iter().all(|bytes| LIMIT / 10 < *bytes), "{held:?}");
+}
+
+fn holding(bytes_max: Option<u64>) -> Config {
+    let mut config = config();
+    config.tuning.log_hold_bytes_max = bytes_max;
+    config
 }

@@ -12,13 +12,12 @@ use std::time::Duration;
 use futures::{TryStreamExt, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, Config, FreeSpace, HealthFault, Index, Raft, RaftStateMachine,
-    Sessions, Snapshot, SnapshotMeta, TokioRuntime, Tuning, snapshot_stream,
+    Sessions, Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, Tuning, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
 
-use super::triggers::{MB, NO_POLICY, Sizes};
-use crate::names::count_events;
+use super::triggers::{MB, Sizes};
 use crate::run_for_ms;
 
 /// Longer than an unused snapshot stays.
@@ -440,8 +439,13 @@ async fn failing_builds_are_reported_and_delay_no_flush() {
 #[tokio::test(start_paused = true)]
 async fn log_for_a_peer_is_held_while_it_is_smaller_than_the_snapshot() {
     let tuning = Tuning { log_hold_entries_max: 20, ..Tuning::default() };
-    let config =
-        Config { snapshot_after_entries: Some(50), log_keep_entries: 10, tuning, ..Config::default() };
+    let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(50),
+        log_keep_entries: 10,
+        tuning,
+        ..Config::default()
+    };
     let mut nodes = Nodes::with_lagging_node(config).await;
     nodes.disk(3).fails_installs = true;
     nodes.restart(3).await;
@@ -564,10 +568,4 @@ async fn later_membership_in_the_log_exposes_a_snapshot_of_another_cluster() {
             Raft::start(3, Config::default(), TokioRuntime, network, log, state.clone()).await.unwrap_err();
         assert!(error.to_string().contains("but the log to cluster"), "{error}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn changed_trigger_needs_no_policy() {
-    let config = Config { snapshot_after_entries: Some(200), ..Config::default() };
-    assert_eq!(count_events(NO_POLICY, Nodes::new(config)).await, 0);
 }

@@ -5,18 +5,15 @@ use std::sync::{Arc, Mutex};
 
 use futures::stream;
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, GroupId, Groups, Host, NodeOptions, Raft,
-    RaftStateMachine, Sessions, Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig,
-    snapshot_stream,
+    AppliedState, ApplyBatch, BoxFuture, Config, Entry, FreeSpace, Raft, RaftStateMachine, Sessions,
+    Snapshot, SnapshotMeta, SnapshotPolicy, TokioRuntime, TypeConfig, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
-use openconsensus_tests::{FaultyLog, MemNetwork, StoreFaults};
+use openconsensus_tests::{FaultyLog, MemNetwork};
 
-use crate::names::count_events;
 use crate::run_for_ms;
 
 pub(super) const MB: u64 = 1_000_000;
-pub(super) const NO_POLICY: &str = "raft.snapshot.no_policy";
 
 /// A command is the size of its entry. Node 4 has a higher priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,22 +90,17 @@ struct Node {
 
 impl Node {
     async fn new(config: Config, state_bytes: u64) -> Self {
-        Self::with_options(config, NodeOptions::default(), state_bytes).await
-    }
-
-    async fn with_options(config: Config, options: NodeOptions, state_bytes: u64) -> Self {
         let state = State { bytes: state_bytes, disk: Arc::default() };
-        let node = Self::start(config, options, MemLog::new(), state).await;
+        let node = Self::start(config, MemLog::new(), state).await;
         node.raft.initialize([(1, ())].into()).await.unwrap();
         node.raft.snapshot().await.unwrap();
         node
     }
 
-    async fn start(config: Config, options: NodeOptions, log: MemLog<Sizes>, state: State) -> Self {
+    async fn start(config: Config, log: MemLog<Sizes>, state: State) -> Self {
         let (network, free) = (MemNetwork::new(1).node(1), FreeSpace::new(u64::MAX));
         let gauged = FaultyLog::gauged(log.clone(), free.clone());
-        let raft =
-            Raft::start_with(1, config, TokioRuntime, network, gauged, state.clone(), options).await.unwrap();
+        let raft = Raft::start(1, config, TokioRuntime, network, gauged, state.clone()).await.unwrap();
         run_for_ms(1000).await;
         Self { raft, log, free, state }
     }
@@ -136,7 +128,7 @@ async fn large_state_waits_for_a_log_of_its_size_also_after_a_restart() {
     let node = Node::new(Config::default(), 2000 * MB).await;
     assert_eq!(node.builds_for(110_000, 10_000).await, 0, "both thresholds are exceeded");
     node.raft.shutdown().await;
-    let node = Node::start(Config::default(), NodeOptions::default(), node.log, node.state).await;
+    let node = Node::start(Config::default(), node.log, node.state).await;
     assert_eq!(node.builds_for(500, MB).await, 0);
     assert_eq!(node.builds_for(500, MB).await, 1);
     assert_eq!(node.state.disk.lock().unwrap().builds, 2);
@@ -152,84 +144,33 @@ async fn large_state_gets_its_snapshot_early_when_the_disk_fills() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn explicit_thresholds_ignore_the_size_of_the_state() {
-    let by_entries = Config { snapshot_after_entries: Some(100_000), ..Config::default() };
-    assert_eq!(Node::new(by_entries, 2000 * MB).await.builds_for(101_000, 100).await, 1);
-    let by_bytes = Config { snapshot_after_bytes: Some(256 << 20), ..Config::default() };
-    assert_eq!(Node::new(by_bytes, 2000 * MB).await.builds_for(270, MB).await, 1);
+async fn policy_changes_at_run_time() {
+    let node = Node::new(Config::default(), 2000 * MB).await;
+    assert_eq!(node.builds_for(270, MB).await, 0);
+    node.raft.reconfigure(Config { snapshot_policy: SnapshotPolicy::Fixed, ..Config::default() }).unwrap();
+    run_for_ms(10).await;
+    assert_eq!(node.state.disk.lock().unwrap().builds, 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn proportional_policy_holds_for_any_threshold() {
-    let options = NodeOptions::default().snapshot_policy(SnapshotPolicy::Proportional);
     let config = Config {
         snapshot_after_entries: Some(200),
         snapshot_after_bytes: Some(512 << 20),
         ..Config::default()
     };
-    let large = Node::with_options(config.clone(), options.clone(), 2000 * MB).await;
+    let large = Node::new(config.clone(), 2000 * MB).await;
     assert_eq!(large.builds_for(1500, MB).await, 0, "both thresholds are exceeded");
     assert_eq!(large.builds_for(600, MB).await, 1);
-    let small = Node::with_options(config, options, MB).await;
+    let small = Node::new(config, MB).await;
     assert_eq!(small.builds_for(170, MB).await, 0);
     assert_eq!(small.builds_for(40, MB).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn fixed_policy_holds_for_the_default_thresholds() {
-    let options = NodeOptions::default().snapshot_policy(SnapshotPolicy::Fixed);
-    let node = Node::with_options(Config::default(), options, 2000 * MB).await;
+    let config = Config { snapshot_policy: SnapshotPolicy::Fixed, ..Config::default() };
+    let node = Node::new(config, 2000 * MB).await;
     assert_eq!(node.builds_for(101_000, 100).await, 1);
     assert_eq!(node.builds_for(270, MB).await, 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn node_warns_of_a_changed_trigger_without_a_policy() {
-    let Config { snapshot_after_entries: entries, snapshot_after_bytes: bytes, .. } = Config::default();
-    for case @ (snapshot_after_entries, snapshot_after_bytes, policy, warnings) in [
-        (entries, bytes, None, 0),
-        (None, None, None, 0),
-        (Some(200), bytes, None, 1),
-        (entries, Some(512 << 20), None, 1),
-        (Some(200), Some(512 << 20), Some(SnapshotPolicy::Fixed), 0),
-        (Some(200), Some(512 << 20), Some(SnapshotPolicy::Proportional), 0),
-    ] {
-        let config = Config { snapshot_after_entries, snapshot_after_bytes, ..Config::default() };
-        let options = policy.into_iter().fold(NodeOptions::default(), NodeOptions::snapshot_policy);
-        let run = async { Node::with_options(config, options, MB).await.raft.shutdown().await };
-        assert_eq!(count_events(NO_POLICY, run).await, warnings, "{case:?}");
-    }
-}
-
-struct EmptyGroups;
-
-impl Groups<Sizes> for EmptyGroups {
-    type Log = FaultyLog<MemLog<Sizes>>;
-    type StateMachine = State;
-
-    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
-        Ok(Vec::new())
-    }
-
-    async fn open(&self, _: GroupId, _: u64) -> io::Result<(Self::Log, State)> {
-        Ok((FaultyLog::new(MemLog::new(), StoreFaults::new()), State { bytes: MB, disk: Arc::default() }))
-    }
-
-    async fn remove(&self, _: GroupId) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn host_warns_once_of_a_changed_trigger_without_a_policy() {
-    let config = Config { snapshot_after_entries: Some(200), ..Config::default() };
-    let run = async {
-        let network = MemNetwork::new(1).node(1);
-        let host = Host::start(1, config, TokioRuntime, network, EmptyGroups).await.unwrap();
-        for group in 1..=3 {
-            host.open(group, 1).await.unwrap();
-        }
-        host.shutdown().await;
-    };
-    assert_eq!(count_events(NO_POLICY, run).await, 1);
 }

@@ -3,8 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use openconsensus::wire::Body;
 use openconsensus::{
-    AppliedState, ApplyBatch, Body, BoxFuture, CommandGuard, Entries, HardState, Index, InstallSnapshot,
+    AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, HardState, Index, InstallSnapshot,
     InstallSnapshotResponse, LogId, LogState, Message, NetworkError, Payload, RaftLogStorage, RaftNetwork,
     RaftStateMachine, Receiver, Sessions, Snapshot, SnapshotMeta, SnapshotStream,
 };

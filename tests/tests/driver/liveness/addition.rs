@@ -1,6 +1,7 @@
 //! A leader change discards the addition of a node that has already received entries.
 
-use openconsensus::{Body, LogId, Message, Recipient, Standing};
+use openconsensus::wire::{Body, Recipient};
+use openconsensus::{LogId, Message, Standing};
 
 use super::fleet::{Fleet, TIMEOUT, in_both_modes, on_hosts};
 
@@ -117,7 +118,8 @@ fn drain_keeps_a_discarded_node_that_a_leader_contacts_meanwhile() {
             // Lets the notices of the other members arrive.
             fleet.world.let_pass(TIMEOUT / 20).await;
             let leader = fleet.leader(group).unwrap();
-            let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+            let heartbeat =
+                Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
             let added = new.metrics().latest().membership.membership.clone();
             let recipient = Recipient { cluster: added.cluster(), store: added.store(4).unwrap(), group };
             new.receive(leader.id, vec![Message { recipient, ..Message::new(leader.term, heartbeat) }])

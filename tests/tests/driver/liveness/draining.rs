@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openconsensus::{Body, Membership, Raft};
+use openconsensus::wire::Body;
+use openconsensus::{Membership, Raft};
 
 use super::fleet::{Counter, Fleet, TIMEOUT, on_hosts};
 

@@ -1,7 +1,7 @@
 //! Runs a test on a fleet of five machines that replicate a counter.
 
 use futures::future::LocalBoxFuture;
-use openconsensus::{Config, Tuning, TypeConfig};
+use openconsensus::{Config, SnapshotPolicy, Tuning, TypeConfig};
 pub(super) use openconsensus_tests::sim_runtime::fleet::{MACHINES, Mode, TIMEOUT, delay, ms};
 use openconsensus_tests::sim_runtime::{fleet, for_seeds};
 
@@ -40,6 +40,7 @@ pub(super) fn config() -> Config {
     let tuning = Tuning { log_hold_entries_max: 0, ..Tuning::default() };
     Config {
         election_timeout_ms: 500,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_bytes: Some(30 << 20),
         log_keep_entries: 0,
         tuning,

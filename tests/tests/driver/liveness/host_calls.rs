@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::stream;
-use openconsensus::{
-    Between, Body, InstallSnapshot, MembershipChange, Message, Recipient, SnapshotMeta, snapshot_stream,
-};
+use openconsensus::wire::{Body, Recipient, Route};
+use openconsensus::{InstallSnapshot, MembershipChange, Message, SnapshotMeta, snapshot_stream};
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
@@ -127,8 +126,8 @@ async fn make(fleet: &Fleet, call: Call) -> Result<(), String> {
         }
         Call::Open => drop(host.open(1, 4).await.map_err(text)?),
         Call::Receive => {
-            let between = Some(Between { from: 1, to: 4 });
-            let message = Message { recipient, between, ..Message::new(0, Body::TimeoutNowDeclined) };
+            let route = Some(Route { from: 1, to: 4 });
+            let message = Message { recipient, route, ..Message::new(0, Body::TimeoutNowDeclined) };
             host.receive(1, vec![message]).await;
         }
         Call::ReceiveSnapshot => {

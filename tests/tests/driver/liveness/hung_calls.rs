@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
-use openconsensus::{Config, HealthFault, Raft};
+use openconsensus::{Config, HealthFault, Raft, SnapshotPolicy};
 
 use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, TIMEOUT, ms, simulate};
 
 const HUNG_AFTER_MS: u64 = 20_000;
 
 fn config() -> Config {
-    let mut config =
-        Config { snapshot_after_bytes: Some(30 << 20), log_keep_entries: 0, ..Config::default() };
+    let mut config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_bytes: Some(30 << 20),
+        log_keep_entries: 0,
+        ..Config::default()
+    };
     config.tuning.snapshot_install_timeout_ms = HUNG_AFTER_MS;
     config
 }

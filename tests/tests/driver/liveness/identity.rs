@@ -1,6 +1,7 @@
 //! Hosts of other deployments, and wiped or moved hosts.
 
-use openconsensus::{DeploymentId, HostOptions, InstallSnapshot, Recipient, SnapshotPart, StoreId};
+use openconsensus::wire::{Recipient, SnapshotPart};
+use openconsensus::{DeploymentId, HostOptions, InstallSnapshot, StoreId};
 
 use super::fleet::{TIMEOUT, ms, on_hosts};
 
@@ -11,7 +12,7 @@ const THEIRS: DeploymentId = DeploymentId::new(2);
 fn invitation_from_other_deployment_creates_no_replica() {
     for loses_heartbeats in [false, true] {
         on_hosts(async |fleet| {
-            fleet.set_filter(move |_, _, message| !loses_heartbeats || message.between.is_some());
+            fleet.set_filter(move |_, _, message| !loses_heartbeats || message.route.is_some());
             for (machine, deployment) in [(1, OURS), (2, THEIRS), (3, OURS)] {
                 fleet.restart_with(machine, HostOptions::default().deployment(deployment)).await;
             }
@@ -86,7 +87,7 @@ fn host_joins_at_once_after_its_deployment_id_is_corrected() {
         fleet.host(1).set_deployment(OURS).unwrap();
         fleet.host(2).set_deployment(THEIRS).unwrap();
         // Over gRPC, host 1 has no route for heartbeats until the two share a group.
-        fleet.set_filter(|from, _, message| from != 1 || message.between.is_some());
+        fleet.set_filter(|from, _, message| from != 1 || message.route.is_some());
         let leader = fleet.bootstrap(1, &[1]).await;
         leader.add_learner(2, 0, None).await.unwrap_err();
         fleet.restart_with(2, HostOptions::default().deployment(OURS)).await;

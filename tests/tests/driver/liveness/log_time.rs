@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use openconsensus::{AsyncRuntime, Body, LogTime, Payload};
+use openconsensus::wire::Body;
+use openconsensus::{AsyncRuntime, LogTime, Payload};
 
 use super::fleet::{Fleet, Mode, TIMEOUT, delay, in_both_modes, ms};
 

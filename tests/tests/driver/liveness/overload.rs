@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Either, join, join_all, select};
-use openconsensus::{Config, HealthFault, NodeOptions, Term, WriteError};
+use openconsensus::{Config, HealthFault, Term, Tuning, WriteError};
 use openconsensus_tests::sim_runtime::for_seeds;
 
 use super::fleet::{Fleet, Mode, TIMEOUT, in_both_modes, ms};
@@ -159,8 +159,8 @@ fn writes_queued_on_a_hung_follower_with_a_full_log_get_a_response() {
     for_seeds("cargo test -p openconsensus-tests --test driver hung_follower", 1, |sim| {
         sim.run(async {
             let limit = Config::default().uncommitted_bytes_max;
-            let options = NodeOptions::default().log_hold_bytes_max(limit);
-            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, options).await;
+            let tuning = Tuning { log_hold_bytes_max: Some(limit), ..Tuning::default() };
+            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, tuning).await;
             let leader = fleet.bootstrap(1, &VOTERS).await;
             fleet.replica(1, 2).unwrap().apply_faults.stall();
             let size = 1 << 19;
@@ -217,8 +217,8 @@ fn hung_leader_without_a_successor_bounds_its_log() {
     for_seeds("cargo test -p openconsensus-tests --test driver hung_leader", 1, |sim| {
         sim.run(async {
             let limit = Config::default().uncommitted_bytes_max;
-            let options = NodeOptions::default().log_hold_bytes_max(limit);
-            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, options).await;
+            let tuning = Tuning { log_hold_bytes_max: Some(limit), ..Tuning::default() };
+            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, tuning).await;
             let (leader, learner) = (fleet.bootstrap(1, &[1]).await, fleet.open(1, 2).await);
             leader.add_learner(2, 0, Some(TIMEOUT)).await.unwrap();
             fleet.replica(1, 1).unwrap().apply_faults.slow_down(ms(10_000));

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openconsensus::{Body, Config, MembershipChange, Raft, Tuning, WriteError};
+use openconsensus::wire::Body;
+use openconsensus::{Config, MembershipChange, Raft, SnapshotPolicy, Tuning, WriteError};
 use openconsensus_tests::SnapshotFaults;
 
 use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, TIMEOUT, ms, simulate};
@@ -21,6 +22,7 @@ fn with_layout(layout: &str, commit_zones: u32, test: impl AsyncFn(&Fleet, Raft<
     };
     let config = Config {
         election_timeout_ms: 500,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(50),
         log_keep_entries: 0,
         tuning,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use openconsensus::{Body, HealthFault, MembershipChange, Recipient, Rest, Standing};
+use openconsensus::wire::{Body, Quiesce, Recipient};
+use openconsensus::{HealthFault, MembershipChange, Standing};
 
 use super::fleet::{TIMEOUT, delay, in_both_modes, ms, on_hosts};
 
@@ -16,7 +17,7 @@ fn late_quiesce_responses_and_a_lost_request_do_not_block_reads() {
         }
         let mut requests = 0;
         fleet.set_filter(move |_, _, message| {
-            let is_request = matches!(message.body, Body::Rest(Rest::Offered { .. }));
+            let is_request = matches!(message.body, Body::Quiesce(Quiesce::Request { .. }));
             requests += u32::from(is_request);
             !is_request || !(3..=4).contains(&requests)
         });
@@ -101,7 +102,7 @@ fn learners_whose_host_dies_before_their_first_entry_catch_up() {
             fleet.world.let_pass(TIMEOUT * 10).await;
             // Version 0 sends no heartbeat before a replica has quiesced.
             fleet.set_filter(move |from, _, message| {
-                !(returns_with_version_0 && from == 4 && message.between.is_none())
+                !(returns_with_version_0 && from == 4 && message.route.is_none())
             });
             fleet.restart(4).await;
             let has_caught_up = |group| fleet.replica(group, 4).unwrap().count.get() == 1;
@@ -177,7 +178,7 @@ fn groups_elect_one_candidate_and_quiesce_after_a_host_dies() {
 fn groups_stay_quiesced_with_heartbeats_of_version_0() {
     on_hosts(async |fleet| {
         fleet.set_filter(|from, to, message| {
-            if message.between.is_none() && (from == 1 || to == 1) {
+            if message.route.is_none() && (from == 1 || to == 1) {
                 (message.term, message.recipient) = (0, Recipient::default());
             }
             true
@@ -221,7 +222,7 @@ fn lost_wake_message_does_not_depose_the_leader() {
             let mut is_lost = false;
             fleet.set_filter(move |_, to, message| {
                 to != 1
-                    || !matches!(message.body, Body::Rest(Rest::Over))
+                    || !matches!(message.body, Body::Quiesce(Quiesce::Wake))
                     || std::mem::replace(&mut is_lost, true)
             });
             let written = fleet.live(1, 3).unwrap().write(1).await;

@@ -1,7 +1,8 @@
 //! A node counts as removed, and its stores are deleted, only once its removal is committed.
 
 use futures::future::{join, join_all};
-use openconsensus::{Between, Body, Entries, MembershipChange, Message, Raft, Standing};
+use openconsensus::wire::{Body, Route};
+use openconsensus::{Entries, MembershipChange, Message, Raft, Standing};
 
 use super::fleet::{Counter, Fleet, TIMEOUT, in_both_modes, ms, on_hosts};
 
@@ -144,7 +145,7 @@ fn invitation_never_deletes_a_node_that_has_just_heard_from_a_leader() {
         let message = |group, to, term, body| {
             let mut message = Message::new(term, body);
             message.recipient.group = group;
-            message.between = Some(Between { from: 1, to });
+            message.route = Some(Route { from: 1, to });
             message
         };
         let mut kept = 0;
@@ -152,9 +153,19 @@ fn invitation_never_deletes_a_node_that_has_just_heard_from_a_leader() {
         for group in 1..=40 {
             let raft = host.open(group, 2).await.unwrap();
             let (commit, matched) = Default::default();
-            let mut heartbeat = message(group, 2, 1, Body::Heartbeat { round: 1, commit, matched });
+            let mut heartbeat =
+                message(group, 2, 1, Body::Heartbeat { round: 1, commit, matched, forfeited_ms: 0 });
             heartbeat.recipient.store = raft.metrics().latest().store;
-            let invitation = message(group, 12, 1, Body::IdentityRequest { question: 1 });
+            let invitation = message(
+                group,
+                12,
+                1,
+                Body::IdentityRequest {
+                    request_id: 1,
+                    application_data: Vec::new(),
+                    deployment: Default::default(),
+                },
+            );
             host.receive(1, vec![heartbeat, invitation]).await;
             fleet.world.let_pass(ms(10)).await;
             let has_heard = 0 < raft.metrics().latest().term;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openconsensus::{HealthFault, NodeOptions};
+use openconsensus::{HealthFault, Tuning};
 use openconsensus_tests::sim_runtime::for_seeds;
 
 use super::fleet::{Fleet, Mode, ms};
@@ -11,10 +11,10 @@ use super::fleet::{Fleet, Mode, ms};
 const LONG: Duration = ms(45_000);
 
 /// Three voters with the default configuration. Node 1 leads.
-fn simulate(options: &NodeOptions, test: impl AsyncFn(&Fleet)) {
+fn simulate(tuning: Tuning, test: impl AsyncFn(&Fleet)) {
     for_seeds("cargo test -p openconsensus-tests --test driver slow_leader::", 1, |sim| {
         sim.run(async {
-            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, options.clone()).await;
+            let fleet = Fleet::with_two_lanes(sim, Mode::Standalone, tuning).await;
             fleet.bootstrap(1, &[1, 2, 3]).await.write(1).await.unwrap();
             test(&fleet).await;
         });
@@ -38,7 +38,7 @@ fn fault(fleet: &Fleet) -> Option<HealthFault> {
 
 #[test]
 fn slow_leader_waits_and_then_skips_a_voter_whose_elections_are_paused() {
-    simulate(&NodeOptions::default(), async |fleet| {
+    simulate(Tuning::default(), async |fleet| {
         // Among equals, the leader prefers the highest id.
         fleet.live(1, 3).unwrap().pause_elections(true).unwrap();
         assert_eq!(leader_after(fleet, [400, 0, 0], ms(30_000)).await, 1);
@@ -48,7 +48,7 @@ fn slow_leader_waits_and_then_skips_a_voter_whose_elections_are_paused() {
 
 #[test]
 fn slow_leader_stays_if_only_paused_voters_are_faster() {
-    simulate(&NodeOptions::default(), async |fleet| {
+    simulate(Tuning::default(), async |fleet| {
         for id in [2, 3] {
             fleet.live(1, id).unwrap().pause_elections(true).unwrap();
         }
@@ -61,7 +61,7 @@ fn slow_leader_stays_if_only_paused_voters_are_faster() {
 
 #[test]
 fn leader_that_is_always_a_little_slower_survives_a_few_long_fsyncs() {
-    simulate(&NodeOptions::default(), async |fleet| {
+    simulate(Tuning::default(), async |fleet| {
         assert_eq!(leader_after(fleet, [60, 0, 0], LONG).await, 1);
         assert_eq!(fault(fleet), Some(HealthFault::DiskSlow));
         assert_eq!(leader_after(fleet, [1000, 0, 0], ms(4000)).await, 1);
@@ -70,14 +70,14 @@ fn leader_that_is_always_a_little_slower_survives_a_few_long_fsyncs() {
 
 #[test]
 fn slow_leader_stays_if_every_quorum_has_a_disk_as_slow() {
-    simulate(&NodeOptions::default(), async |fleet| {
+    simulate(Tuning::default(), async |fleet| {
         assert_eq!(leader_after(fleet, [200, 200, 0], LONG).await, 1);
     });
 }
 
 #[test]
 fn setting_keeps_a_slow_leader_but_not_a_stuck_one() {
-    simulate(&NodeOptions::default().without_slow_leader_transfer(), async |fleet| {
+    simulate(Tuning { slow_leader_transfer: false, ..Tuning::default() }, async |fleet| {
         assert_eq!(leader_after(fleet, [400, 0, 0], LONG).await, 1);
         assert_eq!(fault(fleet), Some(HealthFault::DiskSlow));
         fleet.replica(1, 1).unwrap().log_faults.stall();

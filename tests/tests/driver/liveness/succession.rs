@@ -1,7 +1,8 @@
 //! When a leader transfers leadership of its own accord, and which voter it chooses.
 
 use futures::future::join_all;
-use openconsensus::{Body, Config, HealthFault, MembershipChange};
+use openconsensus::wire::Body;
+use openconsensus::{Config, HealthFault, MembershipChange};
 
 use super::fleet::{BOTH_MODES, Fleet, Mode, TIMEOUT, in_both_modes, ms, simulate};
 

@@ -1,9 +1,10 @@
 //! Known commit bugs: entries counted on too few disks, on the wrong members, or in the wrong term.
 
 use openconsensus::engine::{Engine, Input, Recovered, Reply};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{
-    AppendResult, AppliedState, Body, Config, Entries, HardState, LogId, Membership, MembershipAt,
-    MembershipChange, Message, RoleName, Term, VoteKind,
+    AppliedState, Config, Entries, HardState, LogId, Membership, MembershipAt, MembershipChange, Message,
+    RoleName, Term,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, What, nodes};
 
@@ -345,7 +346,7 @@ fn follower_ignores_commit_index_beyond_matched_prefix() {
     for commit in [8, 10, 15, 90] {
         let commit = LogId::new(2, commit);
         for body in [
-            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO },
+            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, forfeited_ms: 0 },
             Body::Commit { commit },
             Body::Append { prev: LogId::new(1, 7), entries: Entries::empty(), commit: commit.index },
         ] {

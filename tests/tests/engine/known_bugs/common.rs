@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Reply, RequestId};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{
-    AppendResult, Body, ChangeMembershipError, Config, Entries, LogId, Membership, MembershipAt,
-    MembershipChange, Message, SnapshotMeta, Term, Tuning, VoteKind,
+    ChangeMembershipError, Config, Entries, LogId, Membership, MembershipAt, MembershipChange, Message,
+    SnapshotMeta, Term, Tuning,
 };
 use openconsensus_tests::engines::{Cluster, Letter, Test, log_of, nodes};
 

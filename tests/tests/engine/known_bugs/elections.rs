@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::Input;
-use openconsensus::{
-    AppendResult, Body, Config, Entries, HardState, LogId, MembershipChange, Message, RoleName, Term, Tuning,
-    VoteKind,
-};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
+use openconsensus::{Config, Entries, HardState, LogId, MembershipChange, Message, RoleName, Term, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
 
 use super::common::{append, campaign_but, granted, ids, is_changed, purging, request_vote, with_learners};
@@ -128,7 +126,7 @@ fn candidate_does_not_vote_for_rival_of_same_term() {
     );
     // The grants of nodes 2 and 3 finally arrive.
     for id in [2, 3] {
-        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
+        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true, clock: None };
         cluster.receive(1, id, Message::new(term, body));
     }
     assert!(cluster.is_leader(1));
@@ -244,8 +242,8 @@ fn only_one_vote_is_granted_while_write_is_pending() {
 #[test]
 fn higher_term_always_clears_vote() {
     let carriers: [fn(Term) -> Body<openconsensus_tests::engines::Test>; 4] = [
-        |_| Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO },
-        |_| Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 },
+        |_| Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        |_| Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
         |_| Body::AppendResponse { result: AppendResult::StaleTerm },
         |_| Body::VoteRequest { kind: VoteKind::Normal, campaign: 3, last: LogId::ZERO },
     ];
@@ -273,7 +271,7 @@ fn stale_pre_vote_responses_are_ignored() {
     cluster.settle_but(|msg| msg.is_vote_request() && 3 < msg.to || msg.is_vote_response());
     let campaign = cluster.campaign_of(1);
     let grant = |cluster: &mut Cluster, from| {
-        let body = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: true };
+        let body = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: true, clock: None };
         cluster.receive(1, from, Message::new(term, body));
     };
     grant(&mut cluster, 2);
@@ -296,7 +294,7 @@ fn duplicate_stale_and_pre_vote_grants_are_not_counted() {
     assert_eq!(cluster.role(1), RoleName::Candidate, "two of five");
     let (term, campaign) = (cluster.term(1), cluster.campaign_of(1));
     let grant = |cluster: &mut Cluster, from, term, kind, campaign| {
-        let body = Body::VoteResponse { kind, campaign, granted: true };
+        let body = Body::VoteResponse { kind, campaign, granted: true, clock: None };
         cluster.receive(1, from, Message::new(term, body));
     };
     grant(&mut cluster, 2, term, VoteKind::Normal, campaign);
@@ -329,7 +327,7 @@ fn votes_of_learners_and_non_members_are_not_counted() {
     campaign_but(&mut cluster, 2, |_| false);
     let (term, campaign) = (cluster.term(2), cluster.campaign_of(2));
     for from in [4, 5, 8, 9] {
-        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true };
+        let body = Body::VoteResponse { kind: VoteKind::Normal, campaign, granted: true, clock: None };
         cluster.receive(2, from, Message::new(term, body));
     }
     assert_eq!(cluster.role(2), RoleName::Candidate);
@@ -476,7 +474,7 @@ fn voter_in_higher_term_rejects_stale_leader() {
         let commit = LogId::new(185, 3);
         for body in [
             Body::Append { prev: LogId::new(179, 2), entries: Entries::empty(), commit: 3 },
-            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO },
+            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, forfeited_ms: 0 },
             Body::Commit { commit },
             Body::TimeoutNow,
         ] {

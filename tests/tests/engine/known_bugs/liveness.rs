@@ -1,9 +1,9 @@
 //! Known bugs that stall a cluster or depose its leader needlessly.
 
 use openconsensus::engine::Input;
-use openconsensus::{
-    Body, Config, LogId, MembershipChange, Message, ProgressName, RoleName, Term, Tuning, VoteKind,
-};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, LogId, MembershipChange, Message, RoleName, Term, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 use super::network::in_all_delivery_modes;

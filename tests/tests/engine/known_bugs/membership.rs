@@ -1,9 +1,11 @@
 //! Known membership bugs: changes that split a cluster, stall it, or are left unfinished.
 
 use openconsensus::engine::{Input, Reply};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::{AppendResult, Body};
 use openconsensus::{
-    AppendResult, Body, ChangeMembershipError, Config, InitializeError, LogId, MembershipChange, Message,
-    ProgressName, RoleName, TransferError, Tuning,
+    ChangeMembershipError, Config, InitializeError, LogId, MembershipChange, Message, RoleName,
+    TransferError, Tuning,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
@@ -392,11 +394,11 @@ fn removed_node_is_notified_and_cannot_disrupt() {
         assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term), "{pre_vote} {reachable}");
         // No message from the removed node changes a term.
         let last = cluster.metrics(3).last;
-        for kind in [openconsensus::VoteKind::Pre, openconsensus::VoteKind::Normal] {
+        for kind in [openconsensus::wire::VoteKind::Pre, openconsensus::wire::VoteKind::Normal] {
             assert_eq!(request_vote(&mut cluster, 2, 3, term + 50, kind, last), Some(false));
         }
         for body in [
-            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0 },
+            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
             Body::AppendResponse { result: AppendResult::StaleTerm },
             Body::AppendResponse { result: AppendResult::Matched { matched: 1 } },
             Body::ReadRequest { read: 1, by_lease: false },
@@ -496,7 +498,7 @@ fn removed_leader_still_votes() {
             let term = sim.term(1) + 1;
             let last = sim.metrics(2).last;
             sim.skip(ELECTION_TIMEOUT_MS);
-            let body = Body::VoteRequest { kind: openconsensus::VoteKind::Normal, campaign: 1, last };
+            let body = Body::VoteRequest { kind: openconsensus::wire::VoteKind::Normal, campaign: 1, last };
             sim.receive(1, 2, Message::new(term, body));
             sim.check_baseline(|cluster| {
                 assert!(cluster.letters().filter_map(granted).any(|is_granted| is_granted));
@@ -696,7 +698,11 @@ fn follower_with_empty_log_rejects_bootstrap() {
     let mut cluster = Cluster::of(3);
     cluster.add_fresh(4);
     let commit = LogId::new(1, 1);
-    cluster.receive(4, 1, Message::new(2, Body::Heartbeat { round: 1, commit, matched: LogId::ZERO }));
+    cluster.receive(
+        4,
+        1,
+        Message::new(2, Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, forfeited_ms: 0 }),
+    );
     let request = cluster.request();
     cluster
         .step(4, Input::Initialize { cluster: openconsensus::ClusterId::NONE, request, nodes: nodes([4]) });

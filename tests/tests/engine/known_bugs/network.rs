@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use openconsensus::Term;
 use openconsensus::engine::Input;
-use openconsensus::{Body, Term};
+use openconsensus::wire::Body;
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What};
 
 /// Delivers a cluster's in-flight messages according to a [`Mode`].

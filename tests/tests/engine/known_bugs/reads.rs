@@ -1,7 +1,8 @@
 //! Known bugs in linearizable reads, including lease bugs. Leases are off here, so every read needs a heartbeat round.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, Config, LogId, MembershipChange, Message, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, LogId, MembershipChange, Message};
 use openconsensus_tests::engines::{self, Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 use super::common::{is_read_failed, read_index};
@@ -158,9 +159,11 @@ fn rounds_of_earlier_term_confirm_no_read() {
         let Some(Body::HeartbeatResponse { round, .. }) = msg.body() else { panic!("{msg:?}") };
         assert!(90 < *round, "the old leader ran many rounds: {round}");
         for term in [old_term, term] {
-            let body = Body::HeartbeatResponse { round: *round, promise_ms: 0, election_timeout_ms: 0 };
+            let body =
+                Body::HeartbeatResponse { round: *round, promise_ms: 0, election_timeout_ms: 0, wall: None };
             cluster.receive(2, 3, Message::new(term, body));
-            let body = Body::HeartbeatResponse { round: *round, promise_ms: 0, election_timeout_ms: 0 };
+            let body =
+                Body::HeartbeatResponse { round: *round, promise_ms: 0, election_timeout_ms: 0, wall: None };
             cluster.receive(2, 1, Message::new(term, body));
         }
     }
@@ -185,7 +188,7 @@ fn reads_are_never_dropped_silently() {
         reads.extend([cluster.read(1), cluster.read(3)]);
         cluster.lose_all();
         let term = cluster.term(1) + 1;
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
         cluster.receive(1, 2, Message::new(term, body));
         assert!(!cluster.is_leader(1));
         cluster.lose_all();
@@ -320,7 +323,7 @@ fn append_response_counts_for_check_quorum() {
         assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));
         // Deliver only the same rejection, repeatedly.
         for _ in 0..60 {
-            let result = openconsensus::AppendResult::Conflict { rejected: 1, hint: LogId::ZERO };
+            let result = openconsensus::wire::AppendResult::Conflict { rejected: 1, hint: LogId::ZERO };
             cluster.receive(1, 2, Message::new(term, Body::AppendResponse { result }));
             network.run_but(&mut cluster, 20, |msg| msg.from == 2);
         }

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 
 use openconsensus::engine::{Input, LogReadId};
-use openconsensus::{
-    AppendResult, Body, Config, Entries, LogId, MembershipChange, Message, ProgressName, Term, Tuning,
-};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::{AppendResult, Body};
+use openconsensus::{Config, Entries, LogId, MembershipChange, Message, Term, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, command_at, nodes};
 
 use super::common::{append, append_response, heartbeats, ids, is_changed, matched, purging, with_learners};
@@ -33,7 +33,10 @@ fn late_append_does_not_truncate() {
         cluster.receive(
             2,
             1,
-            Message::new(2, Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO }),
+            Message::new(
+                2,
+                Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, forfeited_ms: 0 },
+            ),
         );
         cluster.lose_all();
         cluster.crash(2);
@@ -130,7 +133,7 @@ fn stale_suffix_is_not_committed() {
     );
     assert_eq!(cluster.committed(2), 2);
     for body in [
-        Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO },
+        Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO, forfeited_ms: 0 },
         Body::Commit { commit: LogId::new(3, 3) },
         Body::Append { prev: LogId::new(1, 2), entries: Entries::empty(), commit: 3 },
     ] {
@@ -289,7 +292,7 @@ fn rejection_arriving_after_ack_is_ignored() {
     let last = cluster.metrics(1).last;
     let term = cluster.term(1);
     for body in [
-        Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO },
+        Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, forfeited_ms: 0 },
         Body::Append { prev: last, entries: Entries::empty(), commit: last.index },
     ] {
         cluster.receive(2, 1, Message::new(term, body));

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, SnapshotEffect, SnapshotId};
+use openconsensus::monitoring::ProgressName;
+use openconsensus::wire::{AppendResult, Body};
 use openconsensus::{
-    AppendResult, Body, Config, Entries, HardState, Index, InstallSnapshot, InstallSnapshotResponse, LogId,
-    MembershipAt, MembershipChange, Message, Payload, ProgressName, SnapshotMeta, Term, Tuning,
+    Config, Entries, HardState, Index, InstallSnapshot, InstallSnapshotResponse, LogId, MembershipAt,
+    MembershipChange, Message, Payload, SnapshotMeta, SnapshotPolicy, Term, Tuning,
 };
 use openconsensus_tests::engines::{
     Cluster, Disk, ELECTION_TIMEOUT_MS, Image, Letter, Outcome, Test, What, command_at, log_of, nodes,
@@ -45,7 +47,7 @@ fn snapshot_message(to: u64, term: Term, last: LogId) -> Letter {
 /// A snapshot message from node 1 that carries `image`.
 fn image_message(to: u64, term: Term, image: Image, id: u64) -> Letter {
     let request = InstallSnapshot {
-        recipient: openconsensus::Recipient::default(),
+        recipient: openconsensus::wire::Recipient::default(),
         term,
         leader: 1,
         meta: image.meta(),
@@ -340,6 +342,7 @@ fn fully_purged_leader_sends_snapshot_to_unprobed_peer() {
 fn slow_install_needs_no_second_snapshot() {
     in_all_delivery_modes(|network| {
         let config = Config {
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_entries: Some(5),
             tuning: Tuning { log_hold_entries_max: 1_000, ..purging().tuning },
             ..purging()
@@ -558,7 +561,7 @@ fn concurrent_snapshots_do_not_mix() {
             // The current leader offers a newer snapshot during the first install.
             let image = cluster.node(next).snapshot.clone().expect("it was built");
             let request = InstallSnapshot {
-                recipient: openconsensus::Recipient::default(),
+                recipient: openconsensus::wire::Recipient::default(),
                 term: cluster.term(next),
                 leader: next,
                 meta: image.meta(),
@@ -709,7 +712,7 @@ fn impossible_snapshot_is_rejected() {
             let before = (cluster.metrics(2).last, cluster.metrics(2).applied, cluster.terms(2));
             let membership = MembershipAt { log_id: LogId::new(1, 1), ..meta(last).membership };
             let request = InstallSnapshot {
-                recipient: openconsensus::Recipient::default(),
+                recipient: openconsensus::wire::Recipient::default(),
                 term,
                 leader,
                 meta: SnapshotMeta { membership, ..meta(last) },
@@ -722,7 +725,7 @@ fn impossible_snapshot_is_rejected() {
         }
     }
     let own = InstallSnapshot {
-        recipient: openconsensus::Recipient::default(),
+        recipient: openconsensus::wire::Recipient::default(),
         term: term + 1,
         leader: 2,
         meta: meta(LogId::new(term, 50)),
@@ -763,7 +766,7 @@ fn snapshot_membership_keeps_its_log_id() {
             let last = LogId::new(term, 50);
             let membership = MembershipAt { log_id, ..meta(last).membership };
             let request = InstallSnapshot {
-                recipient: openconsensus::Recipient::default(),
+                recipient: openconsensus::wire::Recipient::default(),
                 term,
                 leader: 1,
                 meta: SnapshotMeta { membership, ..meta(last) },

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use openconsensus::engine::{Effects, Engine, Input, LogRead, LogWrite, RequestId, SnapshotEffect};
+use openconsensus::wire::{AppendResult, Body};
 use openconsensus::{
-    AppendResult, AppliedState, ApplyBatch, Body, Config, Entries, HardState, Index, LogId, Message,
-    SnapshotMeta, Term,
+    AppliedState, ApplyBatch, Config, Entries, HardState, Index, LogId, Message, SnapshotMeta, Term,
 };
 use openconsensus_tests::engines::{Disk, Test, log_of};
 
@@ -64,7 +64,7 @@ impl Standalone {
             _ => None,
         });
         let (kind, campaign) = asked.expect("a campaign asks for votes");
-        let body = Body::VoteResponse { kind, campaign, granted: true };
+        let body = Body::VoteResponse { kind, campaign, granted: true, clock: None };
         self.receive(2, self.term(), body);
         assert_eq!(self.engine.metrics(self.now).role, openconsensus::RoleName::Leader);
     }

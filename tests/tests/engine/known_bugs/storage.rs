@@ -1,9 +1,9 @@
 //! Known storage, crash and restart bugs that concern the engine.
 
 use openconsensus::engine::{Input, Reply, WriteId};
+use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{
-    AppendResult, AppliedState, Body, Config, Entries, HardState, Index, LogId, MembershipAt, Message,
-    RoleName, Term, Tuning, VoteKind,
+    AppliedState, Config, Entries, HardState, Index, LogId, MembershipAt, Message, RoleName, Term, Tuning,
 };
 use openconsensus_tests::engines::{Cluster, Disk, ELECTION_TIMEOUT_MS, Letter, Outcome, Test, log_of};
 
@@ -41,7 +41,7 @@ fn coalesced_or_reordered_completions_lose_nothing() {
             panic!("{:?}", standalone.messages)
         };
         let term = standalone.term();
-        standalone.receive(2, term, Body::VoteResponse { kind, campaign, granted: true });
+        standalone.receive(2, term, Body::VoteResponse { kind, campaign, granted: true, clock: None });
         for request in 1..=2 {
             let request = openconsensus::engine::RequestId(request);
             standalone.step(Input::Write { request, commands: vec![7].into() });

@@ -1,7 +1,8 @@
 //! Known bugs in leadership transfer.
 
 use openconsensus::engine::{Input, Reply};
-use openconsensus::{Body, Config, Message, TransferError, Tuning, VoteKind};
+use openconsensus::wire::{Body, VoteKind};
+use openconsensus::{Config, Message, TransferError, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome};
 
 use super::common::is_timeout_now;

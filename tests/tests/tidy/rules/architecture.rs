@@ -56,7 +56,7 @@ const PLANTED: &[(&str, Rule, &str, &[&str])] = &[
             "fn f() { Body::Heartbeat { round, commit, matched } }",
             "fn f() { Body::<C>::TimeoutNow }",
             "fn f() { vec![Body::AppendResponse { result }] }",
-            "fn f() { Body::Rest(Rest::Begun { round, last }) }",
+            "fn f() { Body::Quiesce(Quiesce::Ack { round, last }) }",
             "fn f() { super::Reply::ReadReady { index } }",
             "use crate::message::Body as B; fn f() { B::Commit { commit } }",
             "use crate::message::Body::TimeoutNow; fn f() { TimeoutNow }",

@@ -65,13 +65,13 @@ pub(super) fn is_as_listed(source: &Source, found: &mut Findings) {
 
 /// Messages and replies are public, so any code can build them. A feature can send only a `Notice`, but any reply.
 pub(super) fn features_build_no_evidence(source: &Source, found: &mut Findings) {
-    const MESSAGES: &[&str] = &["Body", "Rest", "Signal", "Reply", "WriteAnswer"];
+    const MESSAGES: &[&str] = &["Body", "Rest", "Signal", "Reply", "WriteResult"];
     const HARMLESS: &[&str] = &[
         "Reply::SchemaUnsupported",
         "Reply::TransferFailed",
         "Reply::Transferred",
-        "WriteAnswer::Busy",
-        "WriteAnswer::NotLeader",
+        "WriteResult::Busy",
+        "WriteResult::NotLeader",
     ];
     if !is_feature(source) {
         return;

@@ -2,8 +2,9 @@
 
 use std::io::ErrorKind;
 
+use openconsensus::wire::Body;
 use openconsensus::{
-    AppliedState, Body, ByteForm, ChangeMembershipError, Entries, Entry, HardState, InstallSnapshot,
+    AppliedState, ByteForm, ChangeMembershipError, Entries, Entry, HardState, InstallSnapshot,
     InstallSnapshotResponse, LogId, LogState, Membership, MembershipAt, Message, PostcardCodec, SnapshotMeta,
 };
 use openconsensus_memstore::kv::Kv;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::Input;
-use openconsensus::{Config, HardState, MembershipChange, StoreId, Tuning};
+use openconsensus::{Config, HardState, MembershipChange, SnapshotPolicy, StoreId, Tuning};
 use openconsensus_tests::engines::{Cluster, Disk, Letter, Test, nodes};
 
 use crate::bytes_in::BytesIn;
@@ -16,6 +16,7 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
     let choice = input.byte();
     let voters = 3 + u64::from(choice & 1) * 2;
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: (choice & 8 == 0).then_some(4),
         log_keep_entries: u64::from(choice & 16 == 0),
         tuning: Tuning {

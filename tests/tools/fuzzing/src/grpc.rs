@@ -3,9 +3,11 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use openconsensus::{Body, CodecError, Entries, Entry, EntryCodec, Message};
+use openconsensus::unstable::{BatchReader, BatchWriter};
+use openconsensus::wire::Body;
+use openconsensus::{CodecError, Entries, Entry, EntryCodec, Message};
 use openconsensus_memstore::kv::Kv;
-use openconsensus_network_grpc::proto::{self, RaftMessage};
+use openconsensus_network_grpc::proto;
 use openconsensus_network_grpc::{PostcardCodec, proto::messages_request::Kind};
 use prost::Message as _;
 
@@ -23,18 +25,13 @@ pub fn grpc_decode(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     round_trip(&bytes, decode_entries, encode_entries);
     round_trip(&bytes, <Codec as EntryCodec<Kv>>::decode_node_id, <Codec as EntryCodec<Kv>>::encode_node_id);
-    if let Ok(message) = RaftMessage::decode(bytes.clone()) {
-        decode_message(message, data.len());
-    }
+    decode_batch(bytes.clone());
     if let Ok(request) = proto::MessagesRequest::decode(bytes.clone()) {
         let again = proto::MessagesRequest::decode(&*request.encode_to_vec());
         assert_eq!(again.as_ref(), Ok(&request));
         if let Some(Kind::Batch(batch)) = request.kind {
-            batch.messages.into_iter().for_each(|message| decode_message(message, data.len()));
+            decode_batch(batch);
         }
-    }
-    if let Ok(meta) = proto::SnapshotMeta::decode(bytes.clone()) {
-        decode_snapshot(meta);
     }
     if let Ok(request) = proto::InstallSnapshotRequest::decode(bytes) {
         let again = proto::InstallSnapshotRequest::decode(&*request.encode_to_vec());
@@ -61,20 +58,18 @@ fn encode_entries(entries: &Entries<Kv>, out: &mut Vec<u8>) -> Result<(), CodecE
     Ok(())
 }
 
-fn decode_message(message: RaftMessage, bytes: usize) {
-    let Ok(message) = message.into_message::<Kv, Codec>() else { return };
-    let again = RaftMessage::new::<Kv, Codec>(&message).expect("a decoded value encodes");
-    let again = RaftMessage::decode(&*again.encode_to_vec()).expect("an encoded value decodes");
-    let again = again.into_message::<Kv, Codec>().expect("an encoded value decodes");
-    assert_eq!(format!("{again:?}"), format!("{message:?}"), "the round trip changed a message");
-    check_size(&message, bytes);
-}
-
-fn decode_snapshot(meta: proto::SnapshotMeta) {
-    let Ok(request) = meta.into_request::<Kv, Codec>() else { return };
-    let again = proto::SnapshotMeta::new::<Kv, Codec>(&request).expect("a decoded value encodes");
-    let again = again.into_request::<Kv, Codec>().expect("an encoded value decodes");
-    assert_eq!(again, request, "the round trip changed snapshot metadata");
+fn decode_batch(batch: Bytes) {
+    let bytes = batch.len();
+    for raw in BatchReader::new(batch).flatten() {
+        let _records = raw.clone().records::<Kv, Codec>();
+        let Ok(message) = raw.decode::<Kv, Codec>() else { continue };
+        let mut again = Vec::new();
+        BatchWriter::default().push::<Kv, Codec>(&message, &mut again).expect("a decoded value encodes");
+        let again = BatchReader::new(again.into()).next().expect("a message has bytes");
+        let again = again.and_then(|raw| raw.decode::<Kv, Codec>()).expect("an encoded value decodes");
+        assert_eq!(format!("{again:?}"), format!("{message:?}"), "the round trip changed a message");
+        check_size(&message, bytes);
+    }
 }
 
 /// Checks the codec's properties, if `bytes` decode.

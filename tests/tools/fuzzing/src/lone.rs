@@ -6,11 +6,14 @@ use std::time::{Duration, Instant};
 use openconsensus::engine::{
     Effects, Engine, Input, LogReadId, LogWrite, RequestId, SnapshotEffect, SnapshotId, WriteId,
 };
+use openconsensus::unstable::MembershipFields;
+use openconsensus::wire::{
+    AppendResult, Body, HealthReport, TransferRejection, TransferStatus, VoteKind, VoterClock, WriteResult,
+};
 use openconsensus::{
-    AppendResult, AppliedState, Body, Config, Entries, Entry, HardState, InstallSnapshot,
-    InstallSnapshotResponse, LogId, Membership, MembershipAt, MembershipChange, MembershipFields, Message,
-    Payload, RoleName, SnapshotMeta, StoreId, Term, TransferAnswer, TransferRefusal, Tuning, VoteKind,
-    WriteAnswer,
+    AppliedState, Config, Entries, Entry, HardState, InstallSnapshot, InstallSnapshotResponse, LogId,
+    LogTime, Membership, MembershipAt, MembershipChange, Message, Payload, RoleName, SnapshotMeta,
+    SnapshotPolicy, StoreId, Term, Tuning,
 };
 use openconsensus_tests::engines::{Disk, Test, log_of, nodes};
 
@@ -42,6 +45,7 @@ struct Node {
 pub(crate) fn run(input: &mut BytesIn<'_>) {
     let choice = input.byte();
     let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: (choice & 4 == 0).then_some(3),
         log_keep_entries: 0,
         tuning: Tuning {
@@ -200,7 +204,7 @@ impl Node {
         Some(Input::InstallSnapshot {
             request,
             snapshot: InstallSnapshot {
-                recipient: openconsensus::Recipient::default(),
+                recipient: openconsensus::wire::Recipient::default(),
                 term,
                 leader,
                 meta,
@@ -346,9 +350,18 @@ fn kind(input: &mut BytesIn<'_>) -> VoteKind {
 }
 
 fn body(input: &mut BytesIn<'_>) -> Body<Test> {
-    match input.below(12) {
+    match input.below(13) {
         0 => Body::VoteRequest { kind: kind(input), campaign: input.number(), last: log_id(input) },
-        1 => Body::VoteResponse { kind: kind(input), campaign: input.number(), granted: input.below(2) == 0 },
+        1 => Body::VoteResponse {
+            kind: kind(input),
+            campaign: input.number(),
+            granted: input.below(2) == 0,
+            clock: Some(Box::new(VoterClock {
+                wall: time(input),
+                log_time: time(input),
+                forfeited_ms: input.number(),
+            })),
+        },
         2..=4 => {
             let prev = log_id(input);
             Body::Append { prev, entries: entries(input, prev), commit: input.number() }
@@ -361,11 +374,17 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
             };
             Body::AppendResponse { result }
         }
-        7 => Body::Heartbeat { round: input.number(), commit: log_id(input), matched: log_id(input) },
+        7 => Body::Heartbeat {
+            round: input.number(),
+            commit: log_id(input),
+            matched: log_id(input),
+            forfeited_ms: input.number(),
+        },
         8 => Body::HeartbeatResponse {
             round: input.number(),
             promise_ms: input.number(),
             election_timeout_ms: input.number(),
+            wall: time(input),
         },
         9 => Body::Commit { commit: log_id(input) },
         10 => match input.below(4) {
@@ -379,9 +398,10 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
             },
             _ => Body::WriteResponse {
                 number: input.number(),
-                answer: WriteAnswer::Appended { first: log_id(input) },
+                answer: WriteResult::Appended { first: log_id(input) },
             },
         },
+        12 => notice(input),
         _ => match input.below(8) {
             0 | 1 => Body::TimeoutNow,
             2 => Body::ChangeRequest {
@@ -397,18 +417,49 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
                 target: Some(input.below(5)).filter(|id| *id != 0),
             },
             6 => Body::TransferResponse { transfer: input.number(), answer: answer(input) },
-            _ => Body::Removed { campaign: input.number(), membership: log_id(input) },
+            _ => Body::Removed {
+                campaign: Some(input.number()).filter(|id| *id != 0),
+                membership: log_id(input),
+            },
         },
     }
 }
 
-fn answer(input: &mut BytesIn<'_>) -> TransferAnswer<Test> {
+fn time(input: &mut BytesIn<'_>) -> Option<LogTime> {
+    Some(input.number()).filter(|ms| *ms != 0).map(LogTime::from_millis)
+}
+
+/// A message of an optional feature.
+fn notice(input: &mut BytesIn<'_>) -> Body<Test> {
+    let (number, flag) = (input.number(), input.below(2) == 0);
+    match input.below(13) {
+        0 => Body::TransferBegun { target: number % 5 },
+        1 => Body::TransferDrained,
+        2 => Body::TransferAborted,
+        3 => Body::TrialInvitation { is_to_lead: flag },
+        4 => Body::TrialRequest { trial: number },
+        5 => Body::TrialResponse { trial: number },
+        6 => Body::LeadershipClaim { is_by_priority: flag },
+        7 => Body::CommitQuery { request_id: number },
+        8 => Body::CommitQueryResponse { request_id: number, index: input.number() },
+        9 => Body::NeededEntries { after: flag.then_some(number) },
+        10 => Body::RemovalQuery,
+        11 => Body::AdditionDiscarded { last: log_id(input) },
+        _ => {
+            let mut report = HealthReport { purged: flag.then_some(number), ..HealthReport::default() };
+            (report.health.applied, report.health.apply_delay_ms) = (Some(input.number()), input.number());
+            Body::Health(Box::new(report))
+        }
+    }
+}
+
+fn answer(input: &mut BytesIn<'_>) -> TransferStatus<Test> {
     let node = input.below(5);
     match input.below(4) {
-        0 => TransferAnswer::Begun { target: node },
-        1 => TransferAnswer::Leads { leader: node },
-        2 => TransferAnswer::Refused(TransferRefusal::NoTarget),
-        _ => TransferAnswer::Refused(TransferRefusal::TimedOut { target: node }),
+        0 => TransferStatus::Begun { target: node },
+        1 => TransferStatus::Leads { leader: node },
+        2 => TransferStatus::Refused(TransferRejection::NoTarget),
+        _ => TransferStatus::Refused(TransferRejection::TimedOut { target: node }),
     }
 }
 

@@ -78,9 +78,9 @@ fn byte_form_survives_extreme_numbers_at_every_position() {
     let numbers = [0, 1, 2, 6, 32, 50, 64, 128, 140].map(ones);
     let files = [
         ("byte-form-1/values.hex", 4),
-        ("byte-form-1/messages.hex", 4),
+        ("messages-2/byte-form.hex", 4),
         ("ab677ea/serde-messages-postcard.hex", 0),
-        ("wire-8/serde-messages-postcard.hex", 0),
+        ("messages-2/postcard.hex", 0),
         ("membership-2/postcard.hex", 0),
     ];
     for (file, checksum_bytes) in files {

@@ -58,12 +58,6 @@ fn generate() -> Result<Files, Box<dyn Error>> {
     let data = messages().bytes(".").extern_path(".openconsensus.admin.v1", "crate::proto");
     Ok(vec![
         compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
-        compile(
-            "network-grpc/proto",
-            "openconsensus/v1/extension.proto",
-            "openconsensus.extension.v1.rs",
-            builder().bytes("."),
-        )?,
         compile("service/proto", "admin.proto", "openconsensus.admin.v1.rs", admin)?,
         describe("service/proto", "admin.proto", "openconsensus.admin.v1.binpb")?,
         compile("service/proto", "discovery.proto", "openconsensus.discovery.v1.rs", messages())?,

@@ -105,7 +105,7 @@ impl Digests {
         let count = if 2 <= self.differing_totals && self.total != 0 { BUCKETS } else { 0 };
         (0..count).step_by(BUCKETS_PER_MESSAGE).map(move |first| {
             let digests = std::array::from_fn(|n| self.buckets[first + n]);
-            HostMessage::Buckets { incarnation, first, digests }
+            HostMessage::Buckets { incarnation, first: first as u32, digests }
         })
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
+use crate::health::HealthFault;
 use crate::types::{DeploymentId, GroupId, HostIdentity, StoreId, TypeConfig};
 
 use super::digests::Digests;
@@ -22,6 +23,8 @@ pub struct PeerHost {
     pub identity: Option<HostIdentity>,
     /// Whether that heartbeat arrived within the election timeout. Hosts that share no group exchange none.
     pub is_alive: bool,
+    /// The fault in that heartbeat: [`DiskStalled`](HealthFault::DiskStalled) while a log write of one of its groups is stalled.
+    pub fault: Option<HealthFault>,
     /// Set if it was wiped: the store id that it should have. Replace its replicas, then call
     /// [`Host::expect_store`](crate::Host::expect_store).
     pub lost_store: Option<StoreId>,
@@ -55,8 +58,6 @@ impl HeardAt {
 pub(super) struct Foreign {
     pub(super) deployment: DeploymentId,
     pub(super) heard_at: Instant,
-    /// Requests for a heartbeat since `heard_at`.
-    pub(super) requests: u32,
 }
 
 pub(super) struct Peer<C: TypeConfig> {
@@ -67,6 +68,7 @@ pub(super) struct Peer<C: TypeConfig> {
     pub(super) links: usize,
     /// Its latest accepted heartbeat.
     pub(super) heartbeat: Option<(HostIdentity, Instant)>,
+    pub(super) fault: Option<HealthFault>,
     pub(super) expected_store: StoreId,
     pub(super) foreign: Option<Foreign>,
     /// The next tick sends a heartbeat along the inbound route.
@@ -79,7 +81,7 @@ pub(super) struct Peer<C: TypeConfig> {
     /// When to notify the replicas in `quiesced` that the peer is dead.
     pub(super) deadline: Instant,
     pub(super) is_suspected: bool,
-    /// Whether missing heartbeats prove that it is down. Protocol version 0 sends them only for quiesced replicas.
+    /// Whether missing heartbeats prove that it is down. They do not once its group traffic has arrived without them.
     pub(super) sends_heartbeats: bool,
     /// The groups whose quiesced local leader probes an absent member there.
     pub(super) probing: BTreeSet<GroupId>,
@@ -94,6 +96,7 @@ impl<C: TypeConfig> Peer<C> {
             unreachable_until: now,
             links: 0,
             heartbeat: None,
+            fault: None,
             expected_store: StoreId::NONE,
             foreign: None,
             owes_response: false,

@@ -37,7 +37,7 @@ impl Pair {
         let (first, second) = (self.tick_alone(), self.hosts[1].tick(self.now));
         for Outgoing { host, messages, .. } in first.send.iter().chain(&second.send) {
             for message in messages {
-                self.hosts[*host as usize].receive(self.now, 1 - host, HostMessage::decode(message).unwrap());
+                self.hosts[*host as usize].receive(self.now, 1 - host, HostMessage::of(message).unwrap());
             }
         }
         first
@@ -48,8 +48,12 @@ impl Pair {
         self.hosts[0].tick(self.now)
     }
 
-    fn deliver_heartbeat(&mut self, identity: HostIdentity, digest: Option<u64>) -> Vec<Silent<U64>> {
-        self.hosts[0].receive(self.now, 1, HostMessage::Heartbeat { identity, digest, wants_response: false })
+    fn deliver_heartbeat(&mut self, identity: HostIdentity, digest: u64) -> Vec<Silent<U64>> {
+        self.hosts[0].receive(
+            self.now,
+            1,
+            HostMessage::Heartbeat { identity, digest, wants_response: false, fault: None },
+        )
     }
 }
 
@@ -79,22 +83,12 @@ fn transient_mismatches_wake_nothing_and_hide_no_lasting_one() {
 }
 
 #[test]
-fn a_host_of_version_0_gets_no_digests_and_wakes_nothing() {
-    let mut pair = Pair::sharing(10);
-    for _ in 0..30 {
-        pair.deliver_heartbeat(identity(0, 1), None);
-        let Actions { send, silent, wake, .. } = pair.tick_alone();
-        assert_eq!((send.len(), send[0].messages.len(), silent.len(), wake.len()), (1, 1, 0, 0));
-    }
-}
-
-#[test]
 fn a_new_incarnation_does_not_vouch_for_the_old_one() {
     let mut pair = Pair::sharing(0);
     let heard_at = pair.hosts[0].link(pair.now, 7, 1, Some(&()), quiesced(7)).unwrap();
-    pair.deliver_heartbeat(identity(1, 1), None);
+    pair.deliver_heartbeat(identity(1, 1), 0);
     pair.tick_alone();
-    assert_eq!(pair.deliver_heartbeat(identity(1, 2), None).len(), 1);
+    assert_eq!(pair.deliver_heartbeat(identity(1, 2), 0).len(), 1);
     assert_eq!(heard_at.get() + INTERVAL, pair.now);
 }
 
@@ -102,7 +96,7 @@ fn a_new_incarnation_does_not_vouch_for_the_old_one() {
 fn a_paused_host_distrusts_queued_heartbeats() {
     let mut pair = Pair::sharing(3);
     pair.now += INTERVAL * 10;
-    pair.deliver_heartbeat(identity(1, 1), None);
+    pair.deliver_heartbeat(identity(1, 1), 0);
     assert_eq!(pair.tick_alone().silent.len(), 3);
 }
 
@@ -110,14 +104,11 @@ fn a_paused_host_distrusts_queued_heartbeats() {
 fn a_foreign_host_does_not_lock_out_the_owner_of_its_id() {
     let mut pair = Pair::sharing(3);
     pair.tick();
-    assert!(pair.deliver_heartbeat(identity(2, 9), Some(0)).is_empty());
+    assert!(pair.deliver_heartbeat(identity(2, 9), 0).is_empty());
     assert!(pair.hosts[0].admits(1));
     (0..100).for_each(|_| drop(pair.tick_alone()));
-    // The owner returns with protocol version 0, and sends group traffic but no heartbeat.
-    for _ in 0..=IGNORED_REQUESTS_MAX {
-        assert!(!pair.hosts[0].admits(1));
-        pair.tick_alone();
-    }
+    assert!(!pair.hosts[0].admits(1));
+    pair.deliver_heartbeat(identity(1, 3), 0);
     assert!(pair.hosts[0].admits(1));
 }
 
@@ -132,7 +123,7 @@ fn leaders_wait_for_a_dead_host_until_it_sends_anything() {
         let down: Vec<_> = (0..20).flat_map(|_| pair.tick_alone().down).collect();
         assert_eq!(down, [(3, 1), (2, 1)]);
         if returns_with_heartbeat {
-            pair.deliver_heartbeat(identity(1, 2), Some(0));
+            pair.deliver_heartbeat(identity(1, 2), 0);
         } else {
             assert!(pair.hosts[0].admits(1));
         }

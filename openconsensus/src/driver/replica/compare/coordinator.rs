@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::message::signal::Signal;
 use crate::message::{Body, Compare, DigestStatus};
 use crate::types::compare::{Comparison, NoDigest};
 use crate::types::{Index, Membership, TypeConfig, inserted};
@@ -125,7 +124,7 @@ impl<C: TypeConfig> Coordinator<C> {
         if self.next_poll <= now {
             self.next_poll = now + self.poll_interval;
             // Poll finished members too, so that they keep the request for a later attempt or the verdict.
-            out.extend(self.members.keys().map(|id| (*id, Signal::ComparisonPoll.into())));
+            out.extend(self.members.keys().map(|id| (*id, Body::Compare(Box::new(Compare::Poll)))));
         }
     }
 
@@ -264,7 +263,15 @@ mod tests {
     fn sent(coordinator: &mut Coordinator<U64>, now: Instant, last: Index) -> Vec<(u64, Compare)> {
         let mut out = Vec::new();
         coordinator.advance(now, last, &mut out);
-        let new = |(id, body)| if let Body::Compare(message) = body { Some((id, *message)) } else { None };
+        let new = |(id, body)| {
+            if let Body::Compare(message) = body
+                && *message != Compare::Poll
+            {
+                Some((id, *message))
+            } else {
+                None
+            }
+        };
         out.into_iter().filter_map(new).collect()
     }
 

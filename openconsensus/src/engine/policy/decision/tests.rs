@@ -12,7 +12,7 @@ fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, returns: usize) 
     let words = || (2_u64..).zip(voters.split(','));
     let marked = |mark| words().find_map(|(id, words)| words.contains(mark).then_some(id));
     let condition = |words: &str| {
-        PeerCondition::of(
+        PeerStatus::of(
             &words
                 .replace("claimant", "")
                 .replace("predecessor", "")
@@ -240,19 +240,17 @@ fn transfer_in_progress_is_awaited_and_a_failed_one_is_not_repeated_at_once() {
         (Trouble::DiskStalled, "step down", "step down for 2"),
         (LATE, "stay", "step down for 2"),
         (Trouble::Witness, "stay", "stay"),
-        (Trouble::ClockAhead, "stay", "step down"),
         (APPLY, "stay", "invite [(3, ShowQuorum)]"),
     ] {
         let decisions =
             [Attempt::Running, Attempt::Failed].map(|it| decide(&[trouble], "ok, witness", it, 0));
         assert_eq!(decisions, [running, failed], "{trouble:?}");
     }
-    check(&[Trouble::ClockAhead], &[("silent, stalled, witness", "transfer to [3, 2]")]);
 }
 
 #[test]
 fn paused_voter_succeeds_only_if_no_other_can() {
-    for trouble in [APPLY, Trouble::DiskFull, Trouble::CannotBuild, Trouble::ClockAhead] {
+    for trouble in [APPLY, Trouble::DiskFull, Trouble::CannotBuild] {
         check(&[trouble], &[("ok, paused preferred", "transfer to [2, 3]")]);
     }
     for trouble in [LATE, Trouble::DiskStalled] {

@@ -12,7 +12,7 @@ use crate::engine::policy::priority::{backoff_period, probation_period};
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::engine::protocol::log::Log;
 use crate::engine::{fingerprint, millis};
-use crate::message::signal::Report;
+use crate::message::HealthReport;
 use crate::types::{Term, TypeConfig};
 
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
@@ -24,7 +24,7 @@ const EXCUSE_TIMEOUTS: u32 = 2;
 /// A follower's latest report.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine::policy) struct SentReport {
-    report: Report,
+    report: HealthReport,
     term: Term,
     /// The earliest time for the next report with the same fault.
     not_before: Instant,
@@ -36,14 +36,14 @@ pub(in crate::engine::policy) struct SentReport {
 
 impl SentReport {
     pub(in crate::engine::policy) fn none(now: Instant) -> Self {
-        Self { report: Report::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
+        Self { report: HealthReport::default(), term: 0, not_before: now, refresh_at: now, repeats: 0 }
     }
 }
 
 /// A peer's latest report, on the leader.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct ReceivedReport {
-    pub(in crate::engine) report: Report,
+    pub(in crate::engine) report: HealthReport,
     pub(in crate::engine) at: Instant,
     /// Each reported apply delay fades until then, in as much time as it took.
     pub(in crate::engine) delayed_until: Instant,
@@ -61,7 +61,7 @@ impl ReceivedReport {
         now: Instant,
         config: &ValidConfig,
         previous: Option<Self>,
-        report: Report,
+        report: HealthReport,
         delay_max: Duration,
     ) -> Self {
         let until = now + millis(report.health.apply_delay_ms).min(EXCUSE_TIMEOUTS * config.stall_timeout());
@@ -88,9 +88,7 @@ impl<C: TypeConfig> Policy<C> {
     ) -> Option<Action<C>> {
         let (health, sent) = (self.own_health(node), self.sent_report);
         let purged = node.is_witness.then(|| node.log.purged().index);
-        let is_clock_ahead = node.clock.is_skewed(node.term);
-        let report =
-            Report { health, purged, is_clock_ahead, has_paused_elections: node.has_paused_elections };
+        let report = HealthReport { health, purged, has_paused_elections: node.has_paused_elections };
         let timeout = millis(node.config.election_timeout_ms);
         let has_backlog =
             self.catch_up.is_some_and(|it| !it.has_reached_end(node.log.applied().index + FEW_ENTRIES));
@@ -99,7 +97,6 @@ impl<C: TypeConfig> Policy<C> {
         let has_news = !node.is_quiesced || report != sent.report || 0 < sent.repeats;
         let is_urgent = health.fault != sent.report.health.fault
             || report.purged != sent.report.purged
-            || report.is_clock_ahead != sent.report.is_clock_ahead
             || report.has_paused_elections != sent.report.has_paused_elections
             || node.term != sent.term;
         self.sent_report.refresh_at = node.now + node.config.stall_timeout();

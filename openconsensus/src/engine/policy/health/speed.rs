@@ -13,7 +13,7 @@ use crate::config::ValidConfig;
 use crate::engine::millis;
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::health::HealthFault;
-use crate::message::signal::Speed;
+use crate::message::Speed;
 use crate::types::TypeConfig;
 
 /// A peer is clearly faster if it beats a call by both.

@@ -45,7 +45,7 @@ impl<C: TypeConfig> Policy<C> {
         }
         // Only the entries after a catch-up show how fast it applies.
         let is_late = self.catch_up.is_some_and(|it| it.is_gaining()) || self.delay_fault(node).is_some();
-        let is_fit = may_campaign && !node.clock.is_ahead() && !self.is_disk_full && !is_late;
+        let is_fit = may_campaign && !self.is_disk_full && !is_late;
         let (probation, has_passed) = match current.filter(|_| is_fit) {
             Some(it) if node.now < it.ends => (Probation { commit, ..it }, false),
             Some(it) if node.log.applied().index < it.commit => (it, false),

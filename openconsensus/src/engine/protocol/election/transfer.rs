@@ -17,7 +17,7 @@ use crate::engine::protocol::leader::{Context, Leader, Requester};
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::TransferError;
 use crate::health::condition::{Applies, Holds};
-use crate::message::{Body, TransferAnswer, TransferRefusal};
+use crate::message::{Body, TransferRejection, TransferStatus};
 use crate::types::{MembershipChange, TypeConfig};
 
 use notice::Drain;
@@ -58,7 +58,7 @@ impl<C: TypeConfig> Fingerprinted<C> for Origin<C> {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct RejectedTransfer<C: TypeConfig> {
     transfer: u64,
-    rejection: TransferRefusal<C>,
+    rejection: TransferRejection<C>,
 }
 
 fingerprint! { Transfer<C> {
@@ -84,12 +84,12 @@ impl<C: TypeConfig> Leader<C> {
         let requester = Requester::Peer { peer: from, id: transfer };
         let rejected = self.rejected_transfers.get(&from).filter(|rejected| rejected.transfer == transfer);
         if let Some(rejected) = rejected {
-            self.respond_to_transfer(cx, requester, TransferAnswer::Refused(rejected.rejection));
+            self.respond_to_transfer(cx, requester, TransferStatus::Refused(rejected.rejection));
         } else if let Some(current) =
             self.transfer.as_ref().filter(|current| current.origin == Origin::Request(requester))
         {
             let target = current.target;
-            self.respond_to_transfer(cx, requester, TransferAnswer::Begun { target });
+            self.respond_to_transfer(cx, requester, TransferStatus::Begun { target });
         } else {
             self.request_transfer(cx, now, requester, target);
         }
@@ -107,18 +107,18 @@ impl<C: TypeConfig> Leader<C> {
         target: Option<C::NodeId>,
     ) {
         let answer = match self.choose_target(cx, now, target) {
-            Err(rejection) => TransferAnswer::Refused(rejection),
+            Err(rejection) => TransferStatus::Refused(rejection),
             Ok(chosen) => {
                 if let Some(Transfer { target, .. }) = self.transfer {
-                    self.end_transfer(cx, TransferRefusal::TimedOut { target });
+                    self.end_transfer(cx, TransferRejection::TimedOut { target });
                 }
                 if chosen == cx.id {
-                    TransferAnswer::Leads { leader: chosen }
+                    TransferStatus::Leads { leader: chosen }
                 } else {
                     let fallbacks =
                         target.map_or_else(|| cx.log.membership().voters().clone(), |_| [].into());
                     self.begin_transfer(cx, now, Origin::Request(requester), chosen, fallbacks);
-                    TransferAnswer::Begun { target: chosen }
+                    TransferStatus::Begun { target: chosen }
                 }
             }
         };
@@ -130,7 +130,7 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         now: Instant,
         named: Option<C::NodeId>,
-    ) -> Result<C::NodeId, TransferRefusal<C>> {
+    ) -> Result<C::NodeId, TransferRejection<C>> {
         if let Some(Transfer { target, origin, .. }) = self.transfer {
             let is_replaced = match origin {
                 Origin::Request(_) => named.is_some_and(|named| named != target),
@@ -138,10 +138,10 @@ impl<C: TypeConfig> Leader<C> {
                 Origin::Policy => true,
             };
             if !is_replaced {
-                return Err(TransferRefusal::InProgress { target });
+                return Err(TransferRejection::InProgress { target });
             }
         }
-        let target = named.or_else(|| self.best_target(cx, now)).ok_or(TransferRefusal::NoTarget)?;
+        let target = named.or_else(|| self.best_target(cx, now)).ok_or(TransferRejection::NoTarget)?;
         if target == cx.id {
             return Ok(target);
         }
@@ -152,12 +152,12 @@ impl<C: TypeConfig> Leader<C> {
         if Holds::Unknown < peer.holds && !peer.has_log() {
             let (behind, limit) =
                 (cx.log.last().index - peer.matched, cx.config.tuning.promotion_lag_entries_max);
-            return Err(TransferRefusal::TooFarBehind { target, behind, limit });
+            return Err(TransferRejection::TooFarBehind { target, behind, limit });
         }
         // It would keep clients waiting. So does a leader whose own entries wait.
         let is_late = !peer.is_prompt() || peer.applies == Applies::CatchingUp;
         if is_late && cx.apply_delay.current(now) < cx.config.stall_timeout() {
-            return Err(TransferRefusal::TooFarBehind { target, behind: view.unapplied(peer), limit: 0 });
+            return Err(TransferRejection::TooFarBehind { target, behind: view.unapplied(peer), limit: 0 });
         }
         Ok(target)
     }
@@ -168,19 +168,19 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         now: Instant,
         target: C::NodeId,
-    ) -> Result<(), TransferRefusal<C>> {
+    ) -> Result<(), TransferRejection<C>> {
         // A voter of only the outgoing set would have to transfer leadership again when joint consensus ends.
         if !cx.log.membership().full_voters().any(|voter| voter == target) {
-            return Err(TransferRefusal::NotAVoter { target });
+            return Err(TransferRejection::NotAVoter { target });
         }
         let Some(peer) = self.view(cx, now).condition(target).filter(|peer| !peer.can_take_over()) else {
             return Ok(());
         };
         if !peer.is_active() {
-            return Err(TransferRefusal::NotActive { target });
+            return Err(TransferRejection::NotActive { target });
         }
         let behind = self.peers.get(&target).map_or(0, |progress| progress.unsent(cx.log.last().index));
-        Err(TransferRefusal::TooFarBehind {
+        Err(TransferRejection::TooFarBehind {
             target,
             behind,
             limit: cx.config.tuning.promotion_lag_entries_max,
@@ -218,7 +218,7 @@ impl<C: TypeConfig> Leader<C> {
         cx.counters.transfers_failed += 1;
         self.begin_transfer(cx, now, origin, target, fallbacks);
         if let Origin::Request(requester) = origin {
-            self.respond_to_transfer(cx, requester, TransferAnswer::Begun { target });
+            self.respond_to_transfer(cx, requester, TransferStatus::Begun { target });
         }
         true
     }
@@ -227,19 +227,19 @@ impl<C: TypeConfig> Leader<C> {
         &mut self,
         cx: &mut Context<'_, C>,
         requester: Requester<C>,
-        answer: TransferAnswer<C>,
+        answer: TransferStatus<C>,
     ) {
         match (requester, answer) {
-            (Requester::Local(_), TransferAnswer::Begun { .. }) => {}
-            (Requester::Local(request), TransferAnswer::Leads { leader }) => {
+            (Requester::Local(_), TransferStatus::Begun { .. }) => {}
+            (Requester::Local(request), TransferStatus::Leads { leader }) => {
                 cx.reply(request, Reply::Transferred { leader });
             }
-            (Requester::Local(request), TransferAnswer::Refused(rejection)) => {
+            (Requester::Local(request), TransferStatus::Refused(rejection)) => {
                 let error = TransferError::of(rejection, cx.log.membership());
                 cx.reply(request, Reply::TransferFailed(error));
             }
             (Requester::Peer { peer, id: transfer }, answer) => {
-                if let TransferAnswer::Refused(rejection) = answer {
+                if let TransferStatus::Refused(rejection) = answer {
                     self.rejected_transfers.insert(peer, RejectedTransfer { transfer, rejection });
                 }
                 cx.send(peer, Body::TransferResponse { transfer, answer });
@@ -298,11 +298,11 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Aborts the transfer in progress. Returns whether the leader must step down anyway, because it is no longer a
     /// voter.
-    fn end_transfer(&mut self, cx: &mut Context<'_, C>, rejection: TransferRefusal<C>) -> bool {
+    fn end_transfer(&mut self, cx: &mut Context<'_, C>, rejection: TransferRejection<C>) -> bool {
         let Some(Transfer { origin, .. }) = self.transfer.take() else { return false };
         cx.counters.transfers_failed += 1;
         if let Origin::Request(requester) = origin {
-            self.respond_to_transfer(cx, requester, TransferAnswer::Refused(rejection));
+            self.respond_to_transfer(cx, requester, TransferStatus::Refused(rejection));
         }
         if origin != Origin::Removal {
             self.announce_abort(cx);
@@ -329,7 +329,7 @@ impl<C: TypeConfig> Leader<C> {
             | MembershipChange::SetCommitZones(_) => false,
         };
         if loses_vote && origin != Origin::Removal {
-            self.end_transfer(cx, TransferRefusal::TimedOut { target });
+            self.end_transfer(cx, TransferRejection::TimedOut { target });
         }
     }
 }
@@ -364,7 +364,11 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Moves on to the next candidate. Without one it aborts the transfer and resumes normal operation. A leader that is no longer a
     /// voter steps down instead, and leaves the others to hold an election.
-    pub(in crate::engine::protocol) fn fail_transfer(&mut self, now: Instant, rejection: TransferRefusal<C>) {
+    pub(in crate::engine::protocol) fn fail_transfer(
+        &mut self,
+        now: Instant,
+        rejection: TransferRejection<C>,
+    ) {
         let Some((leader, mut cx)) = self.leading() else { return };
         if leader.try_fallback(&mut cx, now) {
             return;
@@ -384,7 +388,7 @@ impl<C: TypeConfig> Engine<C> {
             if transfer.is_some_and(|transfer| transfer.origin == Origin::Policy) {
                 self.note_declined_transfer(now, from);
             }
-            self.fail_transfer(now, TransferRefusal::Declined { target: from });
+            self.fail_transfer(now, TransferRejection::Declined { target: from });
         }
     }
 }

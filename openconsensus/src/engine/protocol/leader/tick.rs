@@ -7,7 +7,7 @@ use crate::engine::protocol::progress::quiescence::Presence;
 use crate::engine::protocol::read::lease::guaranteed_duration;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, millis};
-use crate::message::{Body, Rest, TransferRefusal};
+use crate::message::{Body, Quiesce, TransferRejection};
 use crate::types::TypeConfig;
 
 use super::{Context, Leader};
@@ -33,7 +33,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_resting() {
             return self.tick_quiesced(now);
         }
-        let (heartbeats_paused, may_quiesce) = (self.heartbeats_paused, self.prepare_quiesce(now));
+        let (heartbeats_paused, may_quiesce) =
+            (self.heartbeats_paused && !self.holds_for_clock(), self.prepare_quiesce(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // Pending reads need heartbeats even while those are paused: their own round may have been lost.
         if !heartbeats_paused || !leader.reads.is_empty() {
@@ -42,7 +43,7 @@ impl<C: TypeConfig> Engine<C> {
             leader.ask_for_inherited(&mut cx);
         }
         match leader.failed_target(&cx, now) {
-            Some(target) => self.fail_transfer(now, TransferRefusal::TimedOut { target }),
+            Some(target) => self.fail_transfer(now, TransferRejection::TimedOut { target }),
             None => leader.resend_timeout_now(&mut cx),
         }
         if may_quiesce {
@@ -92,17 +93,17 @@ impl<C: TypeConfig> Leader<C> {
     ) {
         self.round += 1;
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
-        let (round, commit) = (self.round, cx.commit());
+        let (round, commit, forfeited_ms) = (self.round, cx.commit(), cx.forfeited_ms());
         for (peer, progress) in self.peers.iter_mut() {
             let matched = progress.proven_entry(cx, self.term_start);
             let body = if may_quiesce && commit.index <= matched.index {
                 progress.commit_sent = commit.index;
-                Body::Rest(Rest::Offered { round, last: commit })
+                Body::Quiesce(Quiesce::Request { round, last: commit })
             } else if progress.quiescence.presence == Presence::Quiesced && matched.index < commit.index {
                 // A heartbeat would wake the group whenever a read overlaps a write. The peer commits `matched`.
-                Body::Rest(Rest::Offered { round, last: matched })
+                Body::Quiesce(Quiesce::Request { round, last: matched })
             } else {
-                Body::Heartbeat { round, commit, matched }
+                Body::Heartbeat { round, commit, matched, forfeited_ms }
             };
             cx.send(*peer, body);
         }
@@ -112,7 +113,15 @@ impl<C: TypeConfig> Leader<C> {
     fn probe_absent_peers(&self, cx: &mut Context<'_, C>) {
         for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.quiescence.presence == Presence::Absent) {
             let matched = peer.proven_entry(cx, self.term_start);
-            cx.send(*id, Body::Heartbeat { round: self.round, commit: cx.commit(), matched });
+            cx.send(
+                *id,
+                Body::Heartbeat {
+                    round: self.round,
+                    commit: cx.commit(),
+                    matched,
+                    forfeited_ms: cx.forfeited_ms(),
+                },
+            );
         }
     }
 

@@ -35,7 +35,7 @@ pub struct Recovered<C: TypeConfig> {
     /// The last entry of the current snapshot, or [`LogId::ZERO`] if there is none.
     pub snapshot: LogId,
     /// Whether the node runs on a host: its driver monitors the hosts of the peers, so that the node may [quiesce](crate::engine::Engine::is_resting).
-    pub is_watched: bool,
+    pub is_on_host: bool,
 }
 
 impl<C: TypeConfig> Recovered<C> {
@@ -52,7 +52,7 @@ impl<C: TypeConfig> Recovered<C> {
             memberships: Vec::new(),
             applied: AppliedState::default(),
             snapshot: LogId::ZERO,
-            is_watched: false,
+            is_on_host: false,
         }
     }
 
@@ -67,7 +67,8 @@ impl<C: TypeConfig> Recovered<C> {
     ///
     /// ```
     /// use openconsensus::engine::{Engine, Recovered};
-    /// # use openconsensus::{Entries, Entry, HardState, LogId, Payload, StoreId, TypeConfig, ValidConfig};
+    /// # use openconsensus::engine::ValidConfig;
+    /// # use openconsensus::{Entries, Entry, HardState, LogId, Payload, StoreId, TypeConfig};
     /// # #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     /// # struct App;
     /// # impl TypeConfig for App {

@@ -52,7 +52,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn expired_members(&mut self, now: Instant) -> Vec<C::NodeId> {
         self.note_former_members(now);
         let records = &self.former_members.records;
-        let (excess, kept) = records.split_at(records.len().saturating_sub(self.config.former_members_max()));
+        let (excess, kept) =
+            records.split_at(records.len().saturating_sub(self.config.unstable.former_members_max));
         let is_expired = |record: &&Record<C>| {
             kept.first().is_none_or(|kept| record.seen_in < kept.seen_in)
                 || record.seen_at + UNORDERED_KEPT_FOR <= now
@@ -68,7 +69,7 @@ pub(in crate::engine) fn may_have_forgotten<C: TypeConfig>(
     membership: &Membership<C>,
     id: C::NodeId,
 ) -> bool {
-    config.former_members_max() < membership.stores().len()
+    config.unstable.former_members_max < membership.stores().len()
         && !membership.is_member(id)
         && membership.store(id).is_none()
 }

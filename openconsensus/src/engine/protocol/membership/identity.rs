@@ -9,11 +9,8 @@ use crate::engine::protocol::progress::liveness::WrongStore;
 use crate::engine::{Engine, millis};
 use crate::health::HealthFault;
 use crate::message::{Body, Message};
-use crate::monitoring::metrics::Stranger;
-use crate::types::{ClusterId, Introduction, LogId, Membership, Recipient, TypeConfig};
-
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::membership::identity";
+use crate::monitoring::metrics::RejectedSender;
+use crate::types::{ClusterId, LogId, Membership, NodeIdentity, Recipient, TypeConfig};
 
 /// The minimum interval between log events about rejected senders.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -102,9 +99,9 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         self.is_loss_revealed |= self.reveals_loss(message);
-        let sender = Stranger { id: from, recipient: message.recipient, is_impossible: false };
+        let sender = RejectedSender { id: from, recipient: message.recipient, is_impossible: false };
         if self.record_rejected_sender(now, sender) {
-            let Introduction { store, cluster, .. } = self.introduction();
+            let NodeIdentity { store, cluster, .. } = self.introduction();
             // All digits, because the ids before and after a data loss differ only in the last ones.
             let (store, meant) = (format!("{:032x}", store.bits()), message.recipient);
             let meant = format!(
@@ -114,7 +111,7 @@ impl<C: TypeConfig> Engine<C> {
                 meant.group
             );
             tracing::warn!(
-                name: "raft.stranger", target: TARGET, node = %self.id, %from, %store, %cluster, meant,
+                name: "raft.stranger", node = %self.id, %from, %store, %cluster, meant,
                 "rejecting messages addressed to this node id in another store or cluster"
             );
         }
@@ -158,11 +155,12 @@ impl<C: TypeConfig> Engine<C> {
         now: Instant,
         from: C::NodeId,
         recipient: Recipient,
+        reason: &str,
         message: &dyn Debug,
     ) {
-        if self.record_rejected_sender(now, Stranger { id: from, recipient, is_impossible: true }) {
+        if self.record_rejected_sender(now, RejectedSender { id: from, recipient, is_impossible: true }) {
             tracing::error!(
-                name: "raft.message.impossible", target: TARGET, node = %self.id, %from, ?message,
+                name: "raft.message.impossible", node = %self.id, %from, reason, ?message,
                 "dropping messages that no correct peer could have sent"
             );
         }
@@ -171,11 +169,11 @@ impl<C: TypeConfig> Engine<C> {
     /// Counts a dropped message, and returns whether to log it. It does so only if the previous event is old enough,
     /// and differs in more than the sender's id. All nodes of a cluster may share one wrong address, and a sender can
     /// claim any number of ids.
-    pub(super) fn record_rejected_sender(&mut self, now: Instant, sender: Stranger<C>) -> bool {
+    pub(super) fn record_rejected_sender(&mut self, now: Instant, sender: RejectedSender<C>) -> bool {
         self.counters.messages_refused += 1;
         self.rejected_sender = Some(Box::new((sender, now)));
         let is_due = self.logged_rejected_sender.as_deref().is_none_or(|&(named, at)| {
-            named != Stranger { id: named.id, ..sender } && at + REJECTION_LOG_INTERVAL <= now
+            named != RejectedSender { id: named.id, ..sender } && at + REJECTION_LOG_INTERVAL <= now
         });
         if is_due {
             self.logged_rejected_sender = Some(Box::new((sender, now)));
@@ -184,7 +182,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The latest rejected sender, if it was rejected recently.
-    pub(in crate::engine) fn recent_rejected_sender(&self, now: Instant) -> Option<Stranger<C>> {
+    pub(in crate::engine) fn recent_rejected_sender(&self, now: Instant) -> Option<RejectedSender<C>> {
         self.rejected_sender
             .as_deref()
             .copied()
@@ -197,14 +195,14 @@ impl<C: TypeConfig> Engine<C> {
         &self,
         now: Instant,
     ) -> Option<(C::NodeId, ClusterId)> {
-        let &(Stranger { id, recipient, .. }, at) = self.rejected_sender.as_deref()?;
+        let &(RejectedSender { id, recipient, .. }, at) = self.rejected_sender.as_deref()?;
         let is_recent = now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max());
         (is_recent && !recipient.cluster.is_none()).then_some((id, recipient.cluster))
     }
 
     /// Handles an unsolicited identity on the leader. A peer stops counting towards commits if its store is not the
     /// member's, or if it `has_rejected` a message because another cluster has added it too.
-    pub(super) fn check_peer_identity(&mut self, from: C::NodeId, who: Introduction, has_rejected: bool) {
+    pub(super) fn check_peer_identity(&mut self, from: C::NodeId, who: NodeIdentity, has_rejected: bool) {
         let Some((leader, cx)) = self.leading() else { return };
         let membership = cx.log.membership();
         let Some(progress) = leader.peers.get_mut(&from) else { return };
@@ -218,11 +216,11 @@ impl<C: TypeConfig> Engine<C> {
         }
         match cluster {
             Some(cluster) => tracing::error!(
-                name: "raft.peer_misplaced", target: TARGET, node = %cx.id, peer = %from, %cluster,
+                name: "raft.peer_misplaced", node = %cx.id, peer = %from, %cluster,
                 "a node of another cluster responds at the address of a member: correct the address"
             ),
             None => tracing::error!(
-                name: "raft.peer_replaced", target: TARGET, node = %cx.id, peer = %from, store = %format_args!("{:032x}", who.store.bits()),
+                name: "raft.peer_replaced", node = %cx.id, peer = %from, store = %format_args!("{:032x}", who.store.bits()),
                 "a member has lost data and no longer counts towards a quorum: replace it, under a new id, or \
                  remove it and add it again with empty stores"
             ),
@@ -234,7 +232,7 @@ impl<C: TypeConfig> Engine<C> {
     /// on counts as little as the empty store of a node that has lost its disk.
     pub(in crate::engine::protocol) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
         tracing::error!(
-            name: "raft.data_lost", target: TARGET, node = %self.id, %leader, %lost, has = %self.log.last(),
+            name: "raft.data_lost", node = %self.id, %leader, %lost, has = %self.log.last(),
             "this node has lost entries that it had acknowledged, and no longer takes part: replace it, under a new id, \
              or remove it and add it again with empty stores"
         );

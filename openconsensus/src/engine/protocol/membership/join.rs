@@ -15,16 +15,10 @@ use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Reply, RequestId, millis};
 use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
 use crate::message::Body;
-use crate::message::signal::Signal;
 use crate::types::{
-    ClusterId, Entry, Introduction, LogId, Membership, MembershipChange, Payload, Recipient, StoreId,
-    TypeConfig,
+    ClusterId, DeploymentId, Entry, LogId, Membership, MembershipChange, NodeIdentity, Payload, Recipient,
+    StoreId, TypeConfig,
 };
-
-use super::support::{self, Support};
-
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::membership::join";
 
 /// An identity handshake with the nodes that are about to become members.
 #[derive(Clone, Debug)]
@@ -35,7 +29,6 @@ pub(in crate::engine) struct Joining<C: TypeConfig> {
     pending: BTreeMap<C::NodeId, C::Node>,
     /// The store ids of the nodes that have responded.
     stores: BTreeMap<C::NodeId, StoreId>,
-    support: Support<C>,
     deadline: Instant,
 }
 
@@ -44,31 +37,6 @@ pub(in crate::engine) struct Joining<C: TypeConfig> {
 enum Purpose<C: TypeConfig> {
     Bootstrap { request: RequestId, cluster: ClusterId, nodes: BTreeMap<C::NodeId, C::Node> },
     Change { requester: Requester<C>, change: MembershipChange<C>, expected: Option<LogId> },
-}
-
-impl<C: TypeConfig> Joining<C> {
-    /// Whether the result has a witness or a zone, as far as the responses show.
-    fn needs_support(&self, current: &Membership<C>) -> bool {
-        let concerns_zones =
-            matches!(&self.purpose, Purpose::Change { change, .. } if change.concerns_zones());
-        concerns_zones || current.has_placement() || self.stores.values().any(|store| store.is_witness())
-    }
-
-    /// Continues with the other members that stay, if the change brings the first witness or zone.
-    fn ask_members(&mut self, leader: C::NodeId, current: &Membership<C>) {
-        let Purpose::Change { change, .. } = &self.purpose else { return };
-        if self.support.asks_members || current.has_confirmed_support(change) || !self.needs_support(current)
-        {
-            return;
-        }
-        let stays = |id: &C::NodeId| match change {
-            MembershipChange::Set { nodes, .. } => nodes.contains_key(id),
-            _ => true,
-        };
-        self.pending = current.nodes().clone();
-        self.pending.retain(|id, _| *id != leader && stays(id));
-        self.support.asks_members = true;
-    }
 }
 
 /// New members whose schemas the leader needs.
@@ -80,8 +48,7 @@ pub(crate) struct NewcomerCheck<C: TypeConfig> {
 impl<C: TypeConfig> Fingerprinted<C> for Joining<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         // The id determines the purpose.
-        let Self { purpose: _, id, pending, stores, support, deadline } = self;
-        to.part(support);
+        let Self { purpose: _, id, pending, stores, deadline } = self;
         to.value(id);
         to.node_set(pending.keys());
         to.value(to.by_name(stores));
@@ -120,6 +87,7 @@ impl<C: TypeConfig> Engine<C> {
         if nodes.len() == 1 && self.timers.is_set(Timer::Start) && self.calling_cluster(now).is_none() {
             return self.lone_bootstraps.push(LoneBootstrap { request, cluster, nodes });
         }
+        self.clock.forget_peers();
         let mut others = nodes.clone();
         others.remove(&self.id);
         self.start_handshake(now, Purpose::Bootstrap { request, cluster, nodes }, others);
@@ -137,9 +105,7 @@ impl<C: TypeConfig> Engine<C> {
         let planned = match self.leading() {
             Some((leader, cx)) => leader.may_change(&cx, expected).and_then(|()| {
                 let newcomers = leader.newcomers(&cx, now, &change)?;
-                let is_first_zone =
-                    change.concerns_zones() && !cx.log.membership().has_confirmed_support(&change);
-                if is_joining && (!newcomers.is_empty() || is_first_zone) {
+                if is_joining && !newcomers.is_empty() {
                     return Err(ChangeMembershipError::InProgress { pending: cx.log.membership_at().log_id });
                 }
                 Ok(newcomers)
@@ -177,10 +143,7 @@ impl<C: TypeConfig> Engine<C> {
     fn start_handshake(&mut self, now: Instant, purpose: Purpose<C>, nodes: BTreeMap<C::NodeId, C::Node>) {
         let deadline = now + self.handshake_timeout();
         let (id, stores) = (self.next_id(), BTreeMap::new());
-        let mut joining = Joining { purpose, id, pending: nodes, stores, support: Support::new(), deadline };
-        if joining.pending.is_empty() {
-            joining.ask_members(self.id, self.log.membership());
-        }
+        let joining = Joining { purpose, id, pending: nodes, stores, deadline };
         if joining.pending.is_empty() {
             return self.join(now, joining);
         }
@@ -193,36 +156,33 @@ impl<C: TypeConfig> Engine<C> {
         let Some(joining) = &self.joining else { return };
         if joining.deadline <= now {
             let nodes = joining.pending.keys().copied().collect();
-            if joining.support.asks_members {
-                return self.end_joining(
-                    InitializeError::Empty,
-                    ChangeMembershipError::Placement { reason: support::unknown(&nodes) },
-                );
-            }
             return self.reject_join(JoinError::Silent { nodes, reason: None });
         }
-        let (question, deadline) = (joining.id, joining.deadline);
+        let (request_id, deadline) = (joining.id, joining.deadline);
         for id in joining.pending.keys().copied().collect::<Vec<_>>() {
-            self.send(id, Signal::SupportProbe { id: question }.into());
+            self.send(
+                id,
+                Body::IdentityRequest {
+                    request_id,
+                    deployment: DeploymentId::NONE,
+                    application_data: Vec::new(),
+                },
+            );
         }
         let next = now + millis(self.config.heartbeat_interval_ms());
         self.timers.set(Timer::Join, next.min(deadline));
     }
 
     /// Responds to a node of the cluster that `recipient` names. If this node's entries stem from an unfinished
-    /// addition to that same cluster, it reports no cluster, so that a leader of any version can repeat the addition.
+    /// addition to that same cluster, it reports no cluster, so that the leader can repeat the addition.
     pub(in crate::engine::protocol) fn on_identity_request(
         &mut self,
         now: Instant,
         from: C::NodeId,
-        question: u64,
+        request_id: u64,
         recipient: Recipient,
-        has_support: bool,
     ) {
         let inviter = recipient.cluster;
-        if self.is_witness() && !has_support {
-            return tracing::warn!(name: "raft.witness.unsupported", target: TARGET, node = %self.id, %from, "a release without witnesses cannot add this node");
-        }
         self.expire_claim(now);
         if self.defers_introduction(now, inviter) {
             return;
@@ -247,17 +207,15 @@ impl<C: TypeConfig> Engine<C> {
         }
         let replaces_store = [recipient.store, self.store].iter().all(|store| !store.is_none())
             && recipient.store != self.store;
-        // The invitation of a host names its deployment instead of a store.
-        if replaces_store && !self.is_on_host && who.is_free() {
-            who = Introduction::of_returning(self.store, inviter);
-        }
+        // A host deletes replicas by their ids, so none returns there.
+        who.is_returning = replaces_store && !self.is_on_host && who.is_free();
         // The store id may go into a membership, so it must survive a crash.
-        self.send_after(self.writes.of_hard_state(), from, Body::IdentityResponse { question, who });
+        self.send_after(self.writes.of_hard_state(), from, identity_response(Some(request_id), who));
     }
 
     /// Sends this node's identity unsolicited, which only makes the leader stop counting it.
     pub(super) fn announce_identity(&mut self, leader: C::NodeId) {
-        self.send(leader, Body::IdentityResponse { question: 0, who: self.introduction() });
+        self.send(leader, identity_response(None, self.introduction()));
     }
 
     /// Whether the committed membership, as far as this node knows it, records its store under no node id. A store that has
@@ -268,32 +226,36 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// This node's identity.
-    pub(in crate::engine) fn introduction(&self) -> Introduction {
+    pub(in crate::engine) fn introduction(&self) -> NodeIdentity {
         let is_bootstrapping =
             matches!(self.joining.as_deref(), Some(Joining { purpose: Purpose::Bootstrap { .. }, .. }));
         let cluster = self.claimant().unwrap_or(self.log.membership().cluster());
-        Introduction { store: self.store, cluster, is_founding: is_bootstrapping }
+        NodeIdentity {
+            store: self.store,
+            cluster,
+            is_bootstrapping,
+            is_returning: false,
+            wall: self.clock.wall(),
+        }
     }
 
     pub(in crate::engine::protocol) fn on_identity_response(
         &mut self,
         now: Instant,
         from: C::NodeId,
-        question: u64,
-        who: Introduction,
+        request_id: Option<u64>,
+        who: NodeIdentity,
         recipient: Recipient,
-        has_support: bool,
     ) {
-        let is_match = |joining: &&mut Joining<C>| joining.id == question;
+        let is_match = |joining: &&mut Joining<C>| Some(joining.id) == request_id;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
-            return self.check_peer_identity(from, who, question == 0);
+            return self.check_peer_identity(from, who, request_id.is_none());
         };
         if joining.pending.remove(&from).is_none() {
             return;
         }
-        joining.support.record(from, has_support);
-        if joining.support.asks_members {
-            return self.advance_handshake(now);
+        if matches!(joining.purpose, Purpose::Bootstrap { .. }) {
+            self.clock.on_peer_clock(from, 0, who.wall, None);
         }
         // Another node has finished its handshake first, and the first entry is on its way here, or has arrived.
         let is_listed = !who.cluster.is_none() && !self.store.is_none() && recipient.store == self.store;
@@ -306,10 +268,10 @@ impl<C: TypeConfig> Engine<C> {
         // A copy of a member that is still catching up does not know yet that its store is recorded.
         let is_recorded = !who.store.is_none() && membership.stores().any(|store| store == who.store);
         // Another change may have forgotten the former member since this node was asked.
-        let is_returning = !ours.is_none() && who == Introduction::of_returning(who.store, ours);
+        let is_returning = !ours.is_none() && who.is_returning;
         if is_returning || membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster)
         {
-            if is_recorded || who != Introduction::of_returning(who.store, ours) {
+            if is_recorded || !is_returning {
                 return self.reject_join(JoinError::IdUsed { id: from });
             }
             joining.stores.insert(from, who.store);
@@ -318,7 +280,7 @@ impl<C: TypeConfig> Engine<C> {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: who.cluster, ours });
         } else if is_recorded {
             self.reject_join(JoinError::NotEmpty { id: from, cluster: ours, ours });
-        } else if who.is_bootstrapping() {
+        } else if who.is_bootstrapping {
             self.reject_join(JoinError::Founding { id: from });
         } else {
             joining.stores.insert(from, who.store);
@@ -326,16 +288,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Once all nodes have responded, asks the members if that is needed, and otherwise ends the handshake.
+    /// Ends the handshake once all nodes have responded.
     fn advance_handshake(&mut self, now: Instant) {
-        let Some(mut joining) = self.joining.take_if(|joining| joining.pending.is_empty()) else { return };
-        joining.ask_members(self.id, self.log.membership());
-        if joining.pending.is_empty() {
-            return self.on_identified(now, joining);
+        if let Some(joining) = self.joining.take_if(|joining| joining.pending.is_empty()) {
+            self.on_identified(now, joining);
         }
-        joining.deadline = now + self.handshake_timeout();
-        self.joining = Some(joining);
-        self.on_join_timeout(now);
     }
 
     fn handshake_timeout(&self) -> Duration {
@@ -367,15 +324,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Bootstraps the cluster or starts the change, after a successful handshake. The handshake of another request may
     /// still be in progress.
     fn join(&mut self, now: Instant, joining: Joining<C>) {
-        let needs_support = self.is_witness() || joining.needs_support(self.log.membership());
-        let support = if needs_support { joining.support.check() } else { Ok(()) };
         let Joining { purpose, mut stores, .. } = joining;
         match purpose {
             Purpose::Bootstrap { request, cluster, nodes } => {
                 stores.insert(self.id, self.store);
                 let membership = Membership::founded(cluster, self.id, nodes, stores);
-                let placement = support.and_then(|()| membership.check_placement());
-                match placement.and_then(|()| self.codecs.check_change(&membership)) {
+                match membership.check_placement().and_then(|()| self.codecs.check_change(&membership)) {
                     Ok(()) => self.bootstrap(now, request, membership),
                     Err(reason) => {
                         let error = InitializeError::Join(JoinError::Refused { id: self.id, reason });
@@ -394,9 +348,7 @@ impl<C: TypeConfig> Engine<C> {
                 let expired = self.expired_members(now);
                 let started = match self.leading() {
                     Some((leader, mut cx)) => {
-                        support.map_err(|reason| ChangeMembershipError::Placement { reason }).and_then(|()| {
-                            leader.begin_change(&mut cx, now, &change, expected, &stores, &expired)
-                        })
+                        leader.begin_change(&mut cx, now, &change, expected, &stores, &expired)
                     }
                     None => Err(ChangeMembershipError::NotLeader { leader: self.leader_hint() }),
                 };
@@ -428,7 +380,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let log_id = LogId { term: 1, index: 1 };
         let payload = Payload::Membership(membership);
-        self.start_log_time(log_id.term, false);
+        self.clock.bootstrap();
         self.log.append(vec![Entry { log_id, time: self.clock.time(), payload }].into());
         let until = self.writes.of_entry(log_id.index, &self.log);
         let failure = Reply::InitializeFailed(InitializeError::Fatal(Fatal::Stopped));
@@ -476,4 +428,9 @@ impl<C: TypeConfig> Engine<C> {
             (Ok(()), _) | (_, Purpose::Bootstrap { .. }) => self.join(now, *joining),
         }
     }
+}
+
+/// A host adds its deployment.
+fn identity_response<C: TypeConfig>(request_id: Option<u64>, who: NodeIdentity) -> Body<C> {
+    Body::IdentityResponse { request_id, who: Box::new(who), deployment: DeploymentId::NONE }
 }

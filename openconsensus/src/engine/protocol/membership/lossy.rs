@@ -6,11 +6,8 @@ use crate::codec::MembershipGuard;
 use crate::engine::Engine;
 use crate::engine::protocol::leader::Context;
 use crate::entries::Entries;
-use crate::monitoring::metrics::Stranger;
+use crate::monitoring::metrics::RejectedSender;
 use crate::types::{LogId, Membership, Payload, Recipient, Term, TypeConfig};
-
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::membership::lossy";
 
 /// The leader's check. It accepts everything under a custom driver, which names no codec.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +39,7 @@ impl<C: TypeConfig> Context<'_, C> {
             if let Err(reason) = gate.guard.check(&next) {
                 gate.stalled = current;
                 return tracing::error!(
-                    name: "raft.membership.unencodable", target: TARGET, node = %self.id, %reason, "this leader cannot complete the membership change"
+                    name: "raft.membership.unencodable", node = %self.id, %reason, "this leader cannot complete the membership change"
                 );
             }
         }
@@ -101,13 +98,15 @@ impl<C: TypeConfig> Engine<C> {
         };
         if !is_current {
             tracing::warn!(
-                name: "raft.membership.unidentified", target: TARGET, node = %self.id, lost,
+                name: "raft.membership.unidentified", node = %self.id, lost,
                 "received a membership without its ids: unless it precedes a recovery, the codec of the network or of the leader's \
                  stores drops fields"
             );
-        } else if self.record_rejected_sender(now, Stranger { id: from, recipient, is_impossible: true }) {
+        } else if self
+            .record_rejected_sender(now, RejectedSender { id: from, recipient, is_impossible: true })
+        {
             tracing::error!(
-                name: "raft.membership.lossy", target: TARGET, node = %self.id, %from, lost,
+                name: "raft.membership.lossy", node = %self.id, %from, lost,
                 "rejecting a membership that has lost its ids: the codec of the network or of the leader's stores drops fields"
             );
         }

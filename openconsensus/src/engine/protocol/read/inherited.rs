@@ -6,7 +6,7 @@
 //! * It is the last inherited entry, if that is known to be committed.
 //! * Let P be the term of the last inherited entry. A leader commits new entries only along with one of its own term, and this leader has
 //!   every committed entry, so no leader after P has committed any. A node that led in P or later, and knew the highest index then,
-//!   therefore still knows it. This leader asks all peers for a read index, and only such a node responds.
+//!   therefore still knows it. This leader asks all peers for that index, and only such a node responds.
 //!
 //! If that node has crashed, no other can tell whether it acknowledged its last entries, and reads wait for the zones.
 
@@ -52,17 +52,20 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Runs at the start of the term, and at each tick.
     pub(in crate::engine) fn ask_for_inherited(&self, cx: &mut Context<'_, C>) {
-        if let Inherited::Asking(read) = self.inherited
+        if let Inherited::Asking(request_id) = self.inherited
             && cx.log.committed() < self.term_start()
         {
-            self.peers
-                .iter()
-                .for_each(|(peer, _)| cx.send(*peer, Body::ReadRequest { read, by_lease: false }));
+            self.peers.iter().for_each(|(peer, _)| cx.send(*peer, Body::CommitQuery { request_id }));
         }
     }
 
-    pub(super) fn on_inherited(&mut self, cx: &mut Context<'_, C>, read: u64, index: Index) {
-        if self.inherited == Inherited::Asking(read) && index < self.term_start() {
+    pub(in crate::engine::protocol) fn on_inherited(
+        &mut self,
+        cx: &mut Context<'_, C>,
+        request_id: u64,
+        index: Index,
+    ) {
+        if self.inherited == Inherited::Asking(request_id) && index < self.term_start() {
             cx.commit_to(index);
             self.inherited = Inherited::Known;
         }
@@ -100,16 +103,15 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Responds to a read request from the leader of the current term, if no term since this node's own has committed an entry.
-    pub(super) fn on_inherited_request(&mut self, from: C::NodeId, read: u64) {
+    /// Responds to the leader of the current term, if no term since this node's own has committed an entry.
+    pub(in crate::engine::protocol) fn on_commit_query(&mut self, from: C::NodeId, request_id: u64) {
         let Some(FinalCommit { term, index }) = self.final_commit.as_deref().copied() else { return };
-        // A follower's request may reach a node that has stepped down in this term.
         let is_from_leader = term < self.term && [self.leader(), self.voted_for].contains(&Some(from));
         // With an entry of the current term, this log has all that the leader inherited.
         let last = self.log.last();
         let inherited = self.log.last_not_above(last.index, self.term - 1).filter(|_| last.term == self.term);
         if is_from_leader && (term + 1 == self.term || inherited.is_some_and(|last| last.term <= term)) {
-            self.send(from, Body::ReadResponse { read, index });
+            self.send(from, Body::CommitQueryResponse { request_id, index });
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Instant;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, LeaderContact, Role};
 use crate::entries::Entries;
-use crate::error::HISTORY_CONFLICT;
-use crate::message::{AppendResult, Body, Rest};
+use crate::error::contradiction;
+use crate::message::{AppendResult, Body, Quiesce};
 use crate::types::{Index, LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
@@ -49,7 +49,6 @@ impl<C: TypeConfig> Engine<C> {
     #[cold]
     fn note_leader(&mut self, now: Instant, leader: C::NodeId) {
         self.is_loss_revealed = false;
-        self.clock.note_leader();
         self.await_needed_entries(now, leader);
         let (policy, node) = self.lend_policy(now);
         policy.note_leader(&node, leader);
@@ -73,11 +72,13 @@ impl<C: TypeConfig> Engine<C> {
         commit: Index,
     ) {
         self.record_leader_contact(now, from);
-        // `Message::is_possible` has checked that the entries follow `prev` and have no term above that of the message.
+        // `Message::check` has checked that the entries follow `prev` and have no term above that of the message.
         let committed = self.log.committed();
-        self.check_history(from, prev);
-        let committed_prefix = entries.iter().take_while(|entry| entry.log_id.index <= committed);
-        committed_prefix.for_each(|entry| self.check_history(from, entry.log_id));
+        let committed_prefix =
+            entries.iter().map(|entry| entry.log_id).take_while(|id| id.index <= committed);
+        if self.finds_conflict(now, from, std::iter::once(prev).chain(committed_prefix)) {
+            return;
+        }
         let last_sent = prev.index + entries.len() as u64;
         if last_sent <= committed {
             // A leader that has lost data may differ in later entries, so it must send those that this node
@@ -99,30 +100,29 @@ impl<C: TypeConfig> Engine<C> {
         let last = self.log.last();
         self.append_from_leader(entries.starting_at(committed + 1));
         if last != self.log.last() && commit < last_sent && self.log.last().term == self.term {
-            let is_first = self.log.last_start() == self.log.last();
-            // A new leader may be waiting to learn whether log time lags.
-            if self.clock.sample(self.term, is_first) && self.clock.is_skewed(self.term) {
-                self.report_health(now, from);
-            }
+            self.clock.sample(self.term);
         }
         self.acknowledge(from, last_sent, commit);
     }
 
-    /// Panics if an entry that the leader names contradicts a committed one.
+    /// Whether an entry that the leader has `named` contradicts a committed one. This node then stops.
     ///
     /// A leader has every committed entry (Leader Completeness, Raft paper 5.4), and its messages name entries of its
     /// own log. A contradiction therefore means that one of the two nodes has lost data, or that they belong to
     /// different clusters. Following that leader would undo acknowledged writes, and ignoring it would let it continue
     /// with other followers.
-    fn check_history(&self, leader: C::NodeId, named: LogId) {
-        assert!(
-            !self.log.contradicts_committed(named),
-            "{HISTORY_CONFLICT}: node {leader} leads in term {} and says that its log has {named}, which \
-             contradicts what is committed here, up to index {}. Keep this node's data: it may have \
-             acknowledged writes that the other nodes have lost",
-            self.term,
-            self.log.committed()
-        );
+    #[inline]
+    fn finds_conflict(
+        &mut self,
+        now: Instant,
+        leader: C::NodeId,
+        named: impl IntoIterator<Item = LogId>,
+    ) -> bool {
+        let Some(named) = named.into_iter().find(|id| self.log.contradicts_committed(*id)) else {
+            return false;
+        };
+        self.stop_for_conflict(now, contradiction(leader, self.term, named, self.log.committed()));
+        true
     }
 
     /// Appends the entries that the log lacks. Truncates only at an entry whose term conflicts (Raft paper, 5.3).
@@ -163,12 +163,13 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         self.record_leader_contact(now, from);
         // Only a node whose committed entries the leader has may conclude that the loss is its own.
-        self.check_history(from, commit);
-        self.check_history(from, matched);
+        if self.finds_conflict(now, from, [commit, matched]) {
+            return;
+        }
         if self.log.lacks(matched) {
             return self.disown_store(from, matched);
         }
-        self.adopt_commit(from, commit);
+        self.adopt_commit(commit);
         self.note_commit(now, commit);
         self.respond_to_heartbeat(now, from, round);
         self.advance_probation(now, from, commit.index);
@@ -184,18 +185,20 @@ impl<C: TypeConfig> Engine<C> {
         last: LogId,
     ) {
         self.record_leader_contact(now, from);
-        self.check_history(from, last);
+        if self.finds_conflict(now, from, [last]) {
+            return;
+        }
         if self.log.lacks(last) {
             // A quiesce request names only an entry that this node has acknowledged, so it has lost data.
             self.wake(now, false);
             return self.disown_store(from, last);
         }
-        self.adopt_commit(from, last);
+        self.adopt_commit(last);
         self.note_commit(now, last);
         self.advance_probation(now, from, last.index);
         if self.accept_quiesce(now, last) {
             self.report_health(now, from);
-            self.send(from, Body::Rest(Rest::Begun { round, last }));
+            self.send(from, Body::Quiesce(Quiesce::Ack { round, last }));
         } else {
             self.respond_to_heartbeat(now, from, round);
         }
@@ -205,24 +208,28 @@ impl<C: TypeConfig> Engine<C> {
         if self.log.stable() < self.log.committed() {
             self.writes.on_outpaced(now, &self.config);
         }
-        // The report goes first, so that a leader which has only the response can conclude that this node sends none.
+        // The report goes first, so that a leader which has the response does not wait for one.
         self.report_health(now, from);
         // A response implies that this node can write. A leader without a quorum of such nodes steps down.
         if !self.is_disk_stalled(now) {
             let promise_ms = self.promise(now, from);
             let election_timeout_ms = self.config.election_timeout_ms;
-            self.send(from, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms });
+            self.send(
+                from,
+                Body::HeartbeatResponse { round, promise_ms, election_timeout_ms, wall: self.clock.wall() },
+            );
         }
     }
 
     pub(in crate::engine::protocol) fn on_commit(&mut self, now: Instant, from: C::NodeId, commit: LogId) {
         self.record_leader_contact(now, from);
-        self.adopt_commit(from, commit);
+        if !self.finds_conflict(now, from, [commit]) {
+            self.adopt_commit(commit);
+        }
     }
 
     /// Adopts the leader's commit index if the log contains that entry, and hence its whole prefix (Log Matching).
-    fn adopt_commit(&mut self, leader: C::NodeId, commit: LogId) {
-        self.check_history(leader, commit);
+    fn adopt_commit(&mut self, commit: LogId) {
         // A demoted node may have led since that entry, and have the newest log. It must stay electable until this
         // leader's appends show that a quorum has a newer one.
         let last_term = self.log.last().term;

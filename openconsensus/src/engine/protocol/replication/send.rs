@@ -11,9 +11,6 @@ use crate::entries::Entries;
 use crate::message::{AppendResult, Body};
 use crate::types::{LogId, TypeConfig};
 
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::replication::send";
-
 /// A log read may take this many times as long as the previous one before it is repeated. On a slow disk it waits for the
 /// repeats of that one, and each further repeat would delay the next read.
 const READ_TIME_FACTOR: u32 = 4;
@@ -186,7 +183,7 @@ impl<C: TypeConfig> Context<'_, C> {
             Some(read) => {
                 let waited = now - read.since;
                 tracing::warn!(
-                    name: "raft.log.read_stalled", target: TARGET, node = %self.id, %peer, waited_ms = waited.as_millis() as u64,
+                    name: "raft.log.read_stalled", node = %self.id, %peer, waited_ms = waited.as_millis() as u64,
                     "a read of the log for a lagging peer has not returned; repeating it"
                 );
                 read.repeat_at = now + waited;

@@ -35,18 +35,15 @@ impl<C: TypeConfig> Engine<C> {
         snapshot: InstallSnapshot<C>,
     ) {
         let last = snapshot.meta.last;
-        let is_possible = snapshot.is_possible(self.term);
-        if !is_possible {
-            self.reject_impossible(now, snapshot.leader, snapshot.recipient, &snapshot);
+        let checked = snapshot.check(self.term);
+        if let Err(reason) = checked {
+            self.reject_impossible(now, snapshot.leader, snapshot.recipient, reason, &snapshot);
         }
         // Reject a snapshot that no leader of this cluster could have, or that is addressed to another store.
-        let is_misplaced = !is_possible
+        let is_misplaced = checked.is_err()
             || !self.accepts(now, snapshot.recipient, true)
             || self.log.contradicts_committed(last);
-        if is_misplaced
-            || snapshot.term < self.term
-            || snapshot.leader == self.id
-            || self.contradicted_at.is_some()
+        if is_misplaced || snapshot.term < self.term || snapshot.leader == self.id || self.conflict.is_some()
         {
             self.counters.snapshots_refused += u64::from(is_misplaced);
             return self.reply(request, self.install_rejection());

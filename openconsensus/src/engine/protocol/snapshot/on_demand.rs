@@ -12,9 +12,6 @@ use crate::types::{Index, LogId, TypeConfig};
 
 use super::{Backoff, Building, Snapshots};
 
-/// Log filters rely on this name.
-const TARGET: &str = "openconsensus::engine::snapshot::on_demand";
-
 /// An unused snapshot stays for this many election timeouts: twice the longest pause between two attempts to
 /// send it.
 const UNUSED_TIMEOUTS: u64 = 2 << DOUBLINGS_MAX;
@@ -172,7 +169,7 @@ impl<C: TypeConfig> Engine<C> {
             return expires;
         }
         if let Some(last) = on_demand.stored.filter(|last| *last != LogId::ZERO) {
-            tracing::info!(name: "raft.snapshot.remove", target: TARGET, node = %self.id, %last, "removing an unused snapshot");
+            tracing::info!(name: "raft.snapshot.remove", node = %self.id, %last, "removing an unused snapshot");
         }
         let id = SnapshotId(self.next_id());
         let on_demand = self.snapshots.on_demand.as_mut()?;

@@ -1,7 +1,7 @@
 //! The memory limits under test.
 
 use clap::ValueEnum;
-use openconsensus::{Config, Tuning};
+use openconsensus::{Config, SnapshotPolicy, Tuning};
 use openconsensus_network_grpc::GrpcConfig;
 
 /// A set of memory limits.
@@ -20,6 +20,7 @@ const MIB: u64 = 1 << 20;
 pub(crate) fn node(limits: Limits) -> Config {
     let config = Config {
         election_timeout_ms: 2000,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(5000),
         log_keep_entries: 2000,
         tuning: Tuning {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use openconsensus::Config;
+use openconsensus::{Config, SnapshotPolicy};
 use openconsensus_bench::{Failure, Latencies, Sample, Stopwatch, median, resident_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +46,7 @@ pub(crate) async fn run(task: Soak) -> Result<Sample, Failure> {
         net: task.net,
         config: Config {
             snapshot_after_entries: None,
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_bytes: Some(task.snapshot_after_bytes),
             log_keep_entries: 10_000,
             ..base_config()

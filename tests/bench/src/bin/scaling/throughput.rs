@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use openconsensus::{Config, Tuning};
+use openconsensus::{Config, SnapshotPolicy, Tuning};
 use openconsensus_bench::{Failure, Sample, resident_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,7 @@ pub(crate) struct Throughput {
 fn config() -> Config {
     Config {
         snapshot_after_entries: None,
+        snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_bytes: Some(256 * MIB),
         log_keep_entries: 1000,
         tuning: Tuning { log_keep_bytes: 32 * MIB, log_hold_entries_max: 1_000_000, ..base_config().tuning },

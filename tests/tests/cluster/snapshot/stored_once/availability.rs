@@ -1,6 +1,6 @@
 //! A lagging peer catches up although builds fail, take long or block `apply`.
 
-use openconsensus::{GroupId, Groups, Host, MembershipChange, ZoneLoss};
+use openconsensus::{GroupId, Groups, Host, MembershipChange, SnapshotPolicy, ZoneLoss};
 
 use super::*;
 
@@ -182,7 +182,12 @@ impl Groups<Sizes> for States {
 #[tokio::test(start_paused = true)]
 async fn host_sends_each_snapshot_before_it_builds_more() {
     let (network, mut hosts) = (MemNetwork::new(1), Vec::new());
-    let config = Config { snapshot_after_entries: Some(10), log_keep_entries: 0, ..Config::default() };
+    let config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(10),
+        log_keep_entries: 0,
+        ..Config::default()
+    };
     let limit = config.tuning.snapshots_per_peer_max as usize;
     for id in 1..=2 {
         let states = States::default();

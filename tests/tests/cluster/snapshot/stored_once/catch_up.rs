@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openconsensus::{Config, FreeSpace, Tuning};
+use openconsensus::{Config, FreeSpace, SnapshotPolicy, Tuning};
 
 use super::{EXPIRY_MS, MB, Nodes};
 use crate::run_for_ms;
@@ -163,8 +163,14 @@ async fn next_leader_holds_the_log_for_a_member_that_has_just_stopped() {
 #[tokio::test(start_paused = true)]
 async fn limit_of_entries_applies_to_an_absent_member_whatever_their_size() {
     let tuning = Tuning { log_hold_entries_max: 15, ..Tuning::default() };
-    let nodes =
-        Nodes::new(Config { snapshot_after_entries: Some(5), log_keep_entries: 0, tuning, ..config() }).await;
+    let nodes = Nodes::new(Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(5),
+        log_keep_entries: 0,
+        tuning,
+        ..config()
+    })
+    .await;
     nodes.raft(1).snapshot().await.unwrap();
     nodes.stop(3).await;
     run_for_ms(1000).await;

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use openconsensus::{Config, FreeSpace, GroupId, Groups, Host, Raft, TokioRuntime};
+use openconsensus::{Config, FreeSpace, GroupId, Groups, Host, Raft, SnapshotPolicy, TokioRuntime};
 use openconsensus_memstore::MemLog;
 use openconsensus_tests::{FaultyLog, MemNetwork};
 
@@ -16,7 +16,12 @@ const FLUSH_INTERVAL: u64 = 10;
 const GROUPS: u64 = 12;
 
 fn config() -> Config {
-    Config { snapshot_after_entries: Some(FLUSH_INTERVAL), log_keep_entries: KEPT, ..Config::default() }
+    Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(FLUSH_INTERVAL),
+        log_keep_entries: KEPT,
+        ..Config::default()
+    }
 }
 
 struct Stores(FreeSpace);

@@ -189,7 +189,7 @@ fn tell(cluster: &Cluster, machine: u64) {
     let faults = cluster.faults.borrow();
     for node in (1..=cluster.plan.groups).filter_map(|group| cluster.fleet.live(group, machine)) {
         let _stopped = node.pause_elections(faults.paused.contains(&machine));
-        let _stopped = node.set_moved(faults.moved.contains(&machine));
+        let _stopped = openconsensus::unstable::set_moved(&node, faults.moved.contains(&machine));
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use fastrand::Rng;
-use openconsensus::{Config, GroupId, Tuning};
+use openconsensus::{Config, GroupId, SnapshotPolicy, Tuning};
 use openconsensus_tests::sim_runtime::fleet::StoreCall;
 
 use crate::liveness::fleet::{Mode, ms};
@@ -136,6 +136,7 @@ impl Plan {
         Config {
             election_timeout_ms: self.election_timeout_ms,
             lease_clock_drift_ppm_max: self.has_leases.then_some(1000),
+            snapshot_policy: SnapshotPolicy::Fixed,
             snapshot_after_bytes: Some(TRIGGER_BYTES),
             tuning,
             ..Config::default()

@@ -1,6 +1,6 @@
 //! Particular plans, with stricter expectations than every seed can meet. No caller retries.
 
-use openconsensus::{HealthFault, NodeOptions};
+use openconsensus::{HealthFault, Tuning};
 
 use super::measure::{share_of_capacity, share_of_staying};
 use super::plan::{Method, Plan, Route, SLOW, Speed, Stall};
@@ -39,7 +39,7 @@ const PLAN: Plan = Plan {
 
 /// Asserts that every call from second `from` on succeeds, and that there are this many `leaders`.
 fn check(plan: Plan, from: f64, leaders: usize) -> Outcome {
-    let outcome = run(&plan, NodeOptions::default());
+    let outcome = run(&plan, Tuning::default());
     let failed = outcome.calls.iter().filter(|call| from <= call.began && !call.is_ok).count();
     assert_eq!((failed, outcome.leaders.len()), (0, leaders), "{:?}, {plan:?}", outcome.leaders);
     outcome
@@ -83,7 +83,7 @@ fn slow_leader_hands_over_although_every_fsync_outlasts_the_election_timeout() {
 #[test]
 fn leader_with_thin_links_stays_while_it_commits() {
     let slow_node = Some((1, Speed { bandwidth: Some(300_000.0), ..FAST }));
-    let leaders = run(&Plan { slow_node, burst: 4, bytes: 40_000, ..PLAN }, NodeOptions::default()).leaders;
+    let leaders = run(&Plan { slow_node, burst: 4, bytes: 40_000, ..PLAN }, Tuning::default()).leaders;
     assert_eq!(leaders.len(), 1, "{leaders:?}");
 }
 
@@ -105,8 +105,7 @@ fn bursts_through_a_follower_succeed_again_after_a_stall() {
 
 #[test]
 fn leader_stays_if_every_commit_takes_a_stall_timeout_of_fsyncs() {
-    let outcome =
-        run(&Plan { speed: Speed { fsync: 3.0, ..FAST }, burst: 2, ..PLAN }, NodeOptions::default());
+    let outcome = run(&Plan { speed: Speed { fsync: 3.0, ..FAST }, burst: 2, ..PLAN }, Tuning::default());
     assert_eq!(outcome.leaders.len(), 1, "{:?}", outcome.leaders);
 }
 
@@ -118,7 +117,7 @@ fn short_timeouts_survive_an_overload_of_thin_links() {
         for (timeout, burst, share_min) in [(1.0, 5, 0.75), (1.0, 25, 0.6), (0.5, 5, 0.5)] {
             let plan =
                 Plan { bandwidth: 250_000.0, bytes: 5000, period: 0.05, burst, route, timeout, ..PLAN };
-            let share = share_of_capacity(&plan, &run(&plan, NodeOptions::default()));
+            let share = share_of_capacity(&plan, &run(&plan, Tuning::default()));
             assert!(share_min <= share, "{share:.2} of the capacity is useful: {plan:?}");
         }
     }
@@ -128,7 +127,7 @@ fn short_timeouts_survive_an_overload_of_thin_links() {
 fn check_no_worse_than_staying(speed: Speed, slow_until: f64) {
     let caller = Plan { burst: 1, period: 0.02, is_closed_loop: true, route: Route::First, ..PLAN };
     let plan = Plan { speed, slow_until, has_fast_standby: true, far_round_trip: Some(0.08), ..caller };
-    let outcome = run(&plan, NodeOptions::default());
+    let outcome = run(&plan, Tuning::default());
     let share = share_of_staying(&plan, &outcome);
     assert!(1.0 <= share, "{share:.2} of the successes remain under {:.1?}", outcome.leaders);
 }

@@ -1,6 +1,6 @@
 //! Measures one plan against its yardsticks.
 
-use openconsensus::{HealthFault, NodeOptions};
+use openconsensus::{HealthFault, Tuning};
 
 use super::plan::{Plan, SLOW};
 use super::run::{Outcome, run};
@@ -27,7 +27,7 @@ pub(super) struct Measures {
 }
 
 pub(super) fn measure(plan: &Plan) -> Measures {
-    let outcome = &run(plan, NodeOptions::default());
+    let outcome = &run(plan, Tuning::default());
     let shares = [
         (Yardstick::NoLoadControl, share_of_no_control(plan, outcome)),
         (Yardstick::Capacity, plan.is_steady_overload.then(|| share_of_capacity(plan, outcome))),
@@ -52,7 +52,7 @@ fn share_of_no_control(plan: &Plan, outcome: &Outcome) -> Option<f64> {
     if !plan.is_closed_loop && outcome.calls.iter().all(|call| call.is_ok) {
         return Some(1.0);
     }
-    let uncontrolled = run(plan, NodeOptions::default().without_load_control());
+    let uncontrolled = run(plan, Tuning { load_control: false, ..Tuning::default() });
     // A backlog can depose a slow leader that may otherwise stay. That would compare leaders, not load control.
     let moved_at = |outcome: &Outcome| outcome.leaders.get(1).map_or(SLOW.end, |(.., since)| *since);
     let is_comparable = !plan.has_slow_leader() || moved_at(outcome) <= moved_at(&uncontrolled) + 1.0;
@@ -68,7 +68,7 @@ pub(super) fn share_of_staying(plan: &Plan, outcome: &Outcome) -> f64 {
     if outcome.leaders.len() == 1 {
         return 1.0;
     }
-    share(outcome, run(plan, NodeOptions::default().without_slow_leader_transfer()).successes(SLOW))
+    share(outcome, run(plan, Tuning { slow_leader_transfer: false, ..Tuning::default() }).successes(SLOW))
 }
 
 /// The backlog has gone once all calls from the slow period have ended.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use futures::future::{Either, join, select};
 use futures::{StreamExt, stream};
-use openconsensus::{HealthFault, NodeOptions, Raft, Term, WriteError};
+use openconsensus::{HealthFault, Raft, Term, Tuning, WriteError};
 use openconsensus_tests::LinkFaults;
 use openconsensus_tests::sim_runtime::Sim;
 
@@ -62,10 +62,10 @@ struct Run<'a> {
     outcome: RefCell<Outcome>,
 }
 
-pub(super) fn run(plan: &Plan, options: NodeOptions) -> Outcome {
+pub(super) fn run(plan: &Plan, tuning: Tuning) -> Outcome {
     let sim = Sim::new(plan.seed);
     sim.run(async {
-        let fleet = &start(&sim, plan, options).await;
+        let fleet = &start(&sim, plan, tuning).await;
         let nodes = (1..=plan.voters).map(|id| fleet.live(1, id).unwrap()).collect();
         let run =
             Run { plan, fleet, nodes, start: sim.elapsed(), leader: 1.into(), outcome: RefCell::default() };
@@ -74,8 +74,8 @@ pub(super) fn run(plan: &Plan, options: NodeOptions) -> Outcome {
     })
 }
 
-async fn start(sim: &Sim, plan: &Plan, options: NodeOptions) -> Fleet {
-    let mut fleet = Fleet::with_two_lanes(sim, plan.mode, options).await;
+async fn start(sim: &Sim, plan: &Plan, tuning: Tuning) -> Fleet {
+    let mut fleet = Fleet::with_two_lanes(sim, plan.mode, tuning).await;
     if let Some(far) = plan.far_round_trip {
         fleet.config.election_timeout_ms = seconds(10.0 * far).as_millis() as u64;
         for machine in 1..=plan.voters {

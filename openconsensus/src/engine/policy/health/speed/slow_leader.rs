@@ -28,7 +28,7 @@ impl<C: TypeConfig> Policy<C> {
 
     /// The fault of this leader's slow store, if a transfer would remedy it.
     pub(in crate::engine::policy) fn outpaced_fault(&self, node: &NodeView<'_, C>) -> Option<HealthFault> {
-        let may_transfer = node.as_leader().is_some() && !node.config.options().keeps_slow_leader;
+        let may_transfer = node.as_leader().is_some() && node.config.tuning.slow_leader_transfer;
         self.speeds.fault(node.now).filter(|_| may_transfer && !self.faster_voters(node).is_empty())
     }
 

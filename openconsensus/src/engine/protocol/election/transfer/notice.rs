@@ -4,7 +4,7 @@
 //! writes until it knows the next leader. It acknowledges the notice once the writes that it has already forwarded have their responses.
 //! The leader accepts such writes, and delays `TimeoutNow`, until they have drained.
 //!
-//! Release 0.1.2 ignores notices. Every wait has a deadline, so a lost one costs a short delay or a failed write.
+//! Every wait has a deadline, so a lost notice costs a short delay or a failed write.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -13,8 +13,7 @@ use crate::engine::awaited_transfer::AwaitedTransfer;
 use crate::engine::protocol::leader::{Context, Leader};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
-use crate::message::TransferAnswer;
-use crate::message::signal::Signal;
+use crate::message::Body;
 use crate::types::TypeConfig;
 
 /// The leader's wait for forwarded writes.
@@ -35,7 +34,7 @@ impl<C: TypeConfig> Leader<C> {
         now: Instant,
         target: C::NodeId,
     ) -> Option<Drain<C>> {
-        self.send_notices(cx, &TransferAnswer::Begun { target });
+        self.send_notices(cx, &Body::TransferBegun { target });
         let may_forward = |id: &C::NodeId| {
             self.peers.get(id).is_some_and(|peer| peer.is_alive_within(cx.config.election_timeout_ms, now))
         };
@@ -47,13 +46,13 @@ impl<C: TypeConfig> Leader<C> {
 
     /// Tells the followers that this node remains the leader.
     pub(super) fn announce_abort(&self, cx: &mut Context<'_, C>) {
-        self.send_notices(cx, &TransferAnswer::Leads { leader: cx.id });
+        self.send_notices(cx, &Body::TransferAborted);
     }
 
-    fn send_notices(&self, cx: &mut Context<'_, C>, answer: &TransferAnswer<C>) {
+    fn send_notices(&self, cx: &mut Context<'_, C>, notice: &Body<C>) {
         for (id, peer) in self.peers.iter() {
             if cx.config.forward_writes && peer.removal_deadline.is_none() {
-                cx.send(*id, Signal::TransferNotice(answer.clone()).into());
+                cx.send(*id, notice.clone());
             }
         }
     }
@@ -78,21 +77,24 @@ impl<C: TypeConfig> Engine<C> {
         self.drain().is_some()
     }
 
-    /// Handles a notice on a follower, or its acknowledgement on the leader.
+    pub(in crate::engine::protocol) fn on_transfer_drained(&mut self, from: C::NodeId) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.end_drain(|peer, _| peer == from);
+        }
+    }
+
+    /// Handles the notice of a transfer to `target`. `None` means that it was aborted.
     pub(in crate::engine::protocol) fn on_transfer_notice(
         &mut self,
         now: Instant,
         from: C::NodeId,
-        answer: &TransferAnswer<C>,
+        target: Option<C::NodeId>,
     ) {
-        if let Role::Leader(leader) = &mut self.role {
-            return leader.end_drain(|peer, _| peer == from);
-        }
         if self.forwarding_target() != Some(from) {
             return;
         }
         self.awaited_transfers.retain(|awaited| awaited.announcer() != Some(from));
-        if let TransferAnswer::Begun { target } = *answer {
+        if let Some(target) = target {
             let timeout = self.config.tuning.transfer_timeout_ms + self.config.election_timeout_ms_max();
             let mut awaited = AwaitedTransfer::unrequested(self.term, from, target, now + millis(timeout));
             awaited.owes_ack = true;
@@ -106,10 +108,10 @@ impl<C: TypeConfig> Engine<C> {
             self.timers.set(Timer::Transfer, deadline);
         } else if self.forwarded.is_empty()
             && let Some(awaited) = self.awaited_transfers.iter_mut().find(|awaited| awaited.owes_ack)
-            && let Some((leader, target)) = awaited.announcer().zip(awaited.target)
+            && let Some(leader) = awaited.announcer()
         {
             awaited.owes_ack = false;
-            self.send(leader, Signal::TransferNotice(TransferAnswer::Begun { target }).into());
+            self.send(leader, Body::TransferDrained);
         }
     }
 

@@ -1,0 +1,82 @@
+//! What the other crates of this project need of the core. Any release may change it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use crate::error::{ChangeMembershipError, Fatal};
+use crate::raft::Raft;
+use crate::session::Sessions;
+use crate::storage::ApplyBatch;
+use crate::types::{LogId, MembershipChange, TypeConfig};
+#[cfg(feature = "metrics")]
+use crate::{Health, RaftMetrics, export::MetricsExporter, export::Sample};
+
+pub use crate::config::UnstableSettings;
+pub use crate::driver::Detector;
+pub use crate::engine::fingerprint::{Fingerprint, Fingerprinted};
+pub use crate::error::panic_message;
+pub use crate::message::OLD_PEER;
+pub use crate::monitoring::retype::Retype;
+pub use crate::types::MembershipFields;
+pub use crate::wire::byte_form::batch::{BatchReader, BatchWriter, RawMessage};
+
+/// The rules of load control, which the client of a service shares with a node.
+pub mod load {
+    pub use crate::load::{Calls, HORIZON, Overload, RESOLUTION, Rate, Usage};
+}
+
+/// Reports whether clients cannot reach this node at its address in the membership. While a full voter is silent, such a
+/// leader gives way to a witness that passes a trial election. The service transfers leadership to the other voters itself.
+///
+/// # Errors
+///
+/// The node has stopped.
+pub fn set_moved<C: TypeConfig>(raft: &Raft<C>, has_moved: bool) -> Result<(), Fatal> {
+    raft.set_moved(has_moved)
+}
+
+/// Like [`Raft::change_membership`], but rejects a change that already holds. The exit codes of the service's commands depend on that.
+///
+/// # Errors
+///
+/// As for that method.
+pub async fn change_membership_once<C: TypeConfig>(
+    raft: &Raft<C>,
+    change: MembershipChange<C>,
+    expected: Option<LogId>,
+) -> Result<LogId, ChangeMembershipError<C>> {
+    raft.change_membership_once(change, expected).await
+}
+
+/// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that method, but passes on the sessions.
+pub fn avoiding_replay<C: TypeConfig>(sessions: Sessions<C>) -> Sessions<C> {
+    sessions.avoiding_replay()
+}
+
+/// As `==`, with `same` for the responses.
+pub fn sessions_eq_by<C: TypeConfig>(
+    one: &Sessions<C>,
+    other: &Sessions<C>,
+    same: impl Fn(&C::Response, &C::Response) -> bool,
+) -> bool {
+    one.eq_by(other, same)
+}
+
+/// Returns a flag that [`ApplyBatch::session_rows`] sets.
+pub fn probe_session_rows<C: TypeConfig>(batch: &mut ApplyBatch<C>) -> Arc<AtomicBool> {
+    batch.probe_session_rows()
+}
+
+/// Records what a [`MetricsWatch`](crate::MetricsWatch) has, in a recorder that starts each scrape empty.
+#[cfg(feature = "metrics")]
+pub fn record_scrape<C: TypeConfig>(
+    exporter: &mut MetricsExporter,
+    metrics: &RaftMetrics<C>,
+    health: &Health<C>,
+    has_diverged: Option<bool>,
+    clock_skew_ms: Option<i64>,
+) {
+    // Such a recorder has no series to reset.
+    exporter.forget_former_members(metrics);
+    exporter.record_sample(&Sample { metrics, health: Some(health), has_diverged, clock_skew_ms }, None);
+}
