@@ -185,7 +185,7 @@ groups:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} differs from that of Prometheus by {{ $value | humanizeDuration }}
-          description: A change of leader may end leases early. Check the time synchronization of the node, or of Prometheus if this fires on all nodes.
+          description: Wrong clocks on a majority may end leases early. Check the time synchronization of the node, or of Prometheus if this fires on all nodes.
       - alert: %Name%ClockAhead
         # In seconds. A negative skew may last for ever, and needs no action.
         expr: openconsensus_clock_skew_seconds > 3 and on (job, instance, node) %prefix%_build_info
@@ -194,7 +194,7 @@ groups:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} is {{ $value | humanizeDuration }} ahead of log time
-          description: If it restarts and is elected, log time may jump by that much, and end leases early. Correct its clock, or if that is right, the leader's. Restart a single node with a right clock when no lease matters.
+          description: If the clocks of a majority get ahead, log time jumps, and ends leases early. Correct its clock, or if that is right, those of the others. Restart a single node with a right clock when no lease matters.
       - alert: %Name%ElectionsPaused
         expr: openconsensus_condition{condition="elections_paused"} == 1 and on (job, instance, node) %prefix%_build_info
         for: 15m

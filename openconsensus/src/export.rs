@@ -22,6 +22,7 @@ use std::time::Duration;
 use metrics_facade::with_recorder;
 
 use crate::health::Health;
+use crate::monitoring::Exported;
 use crate::monitoring::metrics::RaftMetrics;
 use crate::raft::{MetricsWatch, Raft};
 use crate::runtime::MaybeSend;
@@ -29,7 +30,6 @@ use crate::sync::clock::deadline_after;
 use crate::types::{Membership, TypeConfig};
 
 pub use host::HostExporter;
-pub(crate) use out::Exported;
 use out::{Out, ROLES, STANDINGS, flag, seconds};
 pub use series::{HOST_SERIES, SERIES, Series, SeriesKind};
 
@@ -116,7 +116,7 @@ impl MetricsExporter {
         let &Sample { metrics, health, has_diverged, clock_skew_ms } = sample;
         let out = Out { source: ("node", &metrics.id.to_string()), exported };
         out.divergence(has_diverged);
-        out.clock_skew(clock_skew_ms);
+        out.clock_skew(clock_skew_ms.map(|ms| ms.saturating_sub_unsigned(metrics.forfeited_ms)));
         out.own_health(health.map(Health::own));
         self.peers(&out, metrics, health);
         self.losses(&out, &metrics.membership.membership, health);
@@ -188,6 +188,8 @@ impl MetricsExporter {
             quorum_contact_ms,
             leader_contact_ms,
             lease_ms,
+            // Subtracted from the clock skew.
+            forfeited_ms: _,
             elections_paused: _,
             heartbeats_paused: _,
             disk_stalled: _,

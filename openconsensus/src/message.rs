@@ -33,9 +33,6 @@ pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, S
 pub use transfer::{TransferRejection, TransferStatus};
 pub use write::{WriteRejection, WriteResult};
 
-/// What each encoding says of a message from a release before 0.2.0.
-pub const OLD_PEER: &str = "the peer runs a release before 0.2.0, whose messages differ: stop all nodes, upgrade them, and start them again";
-
 /// A message between two nodes. The network knows its sender and receiver.
 ///
 /// Its [byte form](crate::ByteForm) and its serde form are versioned. In the byte form, a node ignores the messages and fields that a

@@ -12,3 +12,7 @@ pub use self::metrics::{
     QueueMetrics, ReadTimes, RejectedSender, WriteTimes,
 };
 pub use crate::health::{NodeHealth, PeerStatus, PriorityWait};
+
+/// The value of each counter at its latest export.
+#[cfg(feature = "metrics")]
+pub(crate) type Exported = std::sync::Mutex<std::collections::BTreeMap<metrics_facade::Key, u64>>;

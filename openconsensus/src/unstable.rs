@@ -11,11 +11,11 @@ use crate::types::{LogId, MembershipChange, TypeConfig};
 #[cfg(feature = "metrics")]
 use crate::{Health, RaftMetrics, export::MetricsExporter, export::Sample};
 
+pub use crate::codec::form::OLD_PEER;
 pub use crate::config::UnstableSettings;
 pub use crate::driver::Detector;
 pub use crate::engine::fingerprint::{Fingerprint, Fingerprinted};
 pub use crate::error::panic_message;
-pub use crate::message::OLD_PEER;
 pub use crate::monitoring::retype::Retype;
 pub use crate::types::MembershipFields;
 pub use crate::wire::byte_form::batch::{BatchReader, BatchWriter, RawMessage};

@@ -101,7 +101,7 @@ impl Keepalive {
     }
 }
 
-/// Asks the peer for empty responses. An older peer ignores this.
+/// Asks the peer for empty responses.
 pub(crate) fn request(config: &GrpcConfig, metadata: &mut MetadataMap) {
     metadata.insert(INTERVAL_KEY, config.keepalive_interval_ms.into());
 }

@@ -159,15 +159,15 @@ impl Recorder {
             }
             self.received.send_modify(|received| match &message.body {
                 Body::Append { entries, .. } => {
-                    received.bulk.entry(from).or_default().push(entries.first().unwrap().index);
+                    received.bulk.entry(from).or_default().push(entries.range().start);
                     received.bulk_bytes += entries.size_bytes();
                 }
                 Body::Heartbeat { round: number, .. }
                 | Body::IdentityResponse { request_id: Some(number), .. } => {
                     received.urgent.entry(from).or_default().push(*number);
                 }
-                Body::Unknown => {}
-                other => panic!("not sent by these tests: {other:?}"),
+                // A corrupt message may decode as any other.
+                _ => {}
             });
         }
         Ok(())

@@ -14,8 +14,10 @@ use std::io;
 use bytes::{Buf, Bytes};
 
 use super::EntryCodec;
-use crate::message::OLD_PEER;
 use crate::types::{ClusterId, CodecError, Membership, MembershipFields, StoreId, TypeConfig};
+
+/// What each encoding says of a message from a release before 0.2.0.
+pub const OLD_PEER: &str = "the peer runs a release before 0.2.0, whose messages differ: stop all nodes, upgrade them, and start them again";
 
 /// The first version of every kind.
 const VERSION: u8 = 1;

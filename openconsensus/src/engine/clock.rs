@@ -70,6 +70,8 @@ pub(super) struct LogClock<C: TypeConfig> {
     voted: (Option<Reading>, u64),
     /// A leader appends no command until a quorum has responded to this heartbeat round, unless it is 0.
     awaited_round: u64,
+    /// The wall clock has stepped ahead while this node was the sole voter.
+    pub(super) is_unconfirmed: bool,
 }
 
 // Timestamps affect no decision without a wall clock, which no model supplies.
@@ -91,6 +93,7 @@ impl<C: TypeConfig> LogClock<C> {
             peers: Vec::new(),
             voted: (None, 0),
             awaited_round: 0,
+            is_unconfirmed: false,
         }
     }
 
@@ -263,6 +266,11 @@ impl<C: TypeConfig> LogClock<C> {
         let jump = Some(time.since(self.time())).filter(|jump| AHEAD_MAX < *jump)?;
         self.jump(term, time);
         Some(jump)
+    }
+
+    /// Makes the next reading of the wall clock count as a step, if that is ahead.
+    pub(super) fn compare_again(&mut self) {
+        (self.compared, self.is_unconfirmed) = (None, false);
     }
 
     pub(super) fn await_round(&mut self, round: u64) {

@@ -100,6 +100,7 @@
 //!
 //! * Admission limits and their timeouts. The engine ignores these settings of [`Config`](crate::Config):
 //!   `command_bytes_max`, `receive_bytes_max`, `write_outcome_timeout_ms`, `metrics_interval_ms`,
+//!   `load_control`, `follower_batching_ms`,
 //!   `snapshot_progress_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
 //!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine, and
 //!   how long a peer may take to install a snapshot.
@@ -216,7 +217,7 @@ mod tests {
     fn fields(source: &str, declaration: &str) -> Vec<String> {
         let (_, body) = source.split_once(declaration).expect("the struct is declared");
         let (body, _) = body.split_once("\n}").expect("the struct has a closing brace");
-        let named = body.lines().filter_map(|line| line.strip_prefix("    pub ")?.split_once(':'));
+        let named = body.lines().filter_map(|line| line.trim_start().strip_prefix("pub ")?.split_once(':'));
         named.map(|(name, _)| name.to_owned()).collect()
     }
 
@@ -241,7 +242,8 @@ mod tests {
         config.retain(|name| name != "tuning");
         assert!(20 <= config.len(), "{config:?}");
         // The engine reads some settings through methods of the configuration.
-        let mut engine = source("config.rs");
+        let mut engine = source("config/held_log.rs");
+        engine += source("config.rs").split_once("\nimpl Config {").expect("it has methods").1;
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine")];
         while let Some(path) = paths.pop() {
             if path.is_dir() {

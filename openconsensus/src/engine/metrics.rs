@@ -44,6 +44,7 @@ impl<C: TypeConfig> Engine<C> {
             peers: self.as_leader().map_or_else(BTreeMap::new, |leader| self.peer_metrics(leader, now)),
             quorum_contact_ms: self.quorum_contact(now).map(|contact| ms_since(contact, now)),
             leader_contact_ms: self.leader_contact().map(|contact| ms_since(contact, now)),
+            forfeited_ms: self.clock.forfeited_ms(),
             lease_ms: self.lease_left(now).map(|left| left.as_millis() as u64),
             elections_paused: self.elections_paused,
             heartbeats_paused: self.heartbeats_paused,

@@ -82,8 +82,8 @@ fn advice(cluster: ClusterId, ours: ClusterId) -> String {
             .to_owned();
     }
     if cluster == ours {
-        return " (this cluster) and cannot join: it has the data of a current or former member, or it runs version 0.1.2 or earlier \
-                and its addition was interrupted. If its address is right and the other nodes have a quorum without it, move its stores \
+        return " (this cluster) and cannot join: it has the data of a current or former member. \
+                If its address is right and the other nodes have a quorum without it, move its stores \
                 aside and start it under an id that was never used, or remove it and add it again under its id"
             .to_owned();
     }

@@ -1,11 +1,9 @@
 //! Maps each metric to its series in the installed recorder.
 
-use std::collections::HashMap;
-use std::sync::Mutex;
-
 use metrics_facade::{Key, Label, Level, Metadata, with_recorder};
 
 use crate::health::{HealthFault, NodeHealth};
+use crate::monitoring::Exported;
 use crate::monitoring::metrics::{
     ApplyTimes, Counters, DiskTimes, Histogram, Histograms, MessageCounters, PeerMetrics, ProgressName,
     QueueMetrics, RaftMetrics, ReadTimes, RoleName, Standing, WriteTimes,
@@ -40,9 +38,6 @@ fn has_fault(health: Option<NodeHealth>, fault: HealthFault) -> f64 {
 fn apply_delay(health: Option<NodeHealth>) -> f64 {
     seconds(health.and_then(|health| health.applied.map(|_| health.apply_delay_ms)))
 }
-
-/// The value of each counter at its latest export.
-pub(crate) type Exported = Mutex<HashMap<Key, u64>>;
 
 /// Writes series with the label of one node or host to the installed recorder.
 pub(super) struct Out<'a> {

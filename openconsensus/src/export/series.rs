@@ -110,7 +110,7 @@ pub const SERIES: &[Series] = &[
     gauge(
         "openconsensus_clock_skew_seconds",
         &[],
-        "The wall clock minus log time; NaN until the node leads or receives a new entry",
+        "The wall clock minus log time and forfeited time; NaN until the node leads or receives a new entry",
     ),
     gauge("openconsensus_peer_active", &["peer"], "1 while a peer responds to this leader, else 0"),
     gauge(

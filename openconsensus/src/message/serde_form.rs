@@ -3,9 +3,10 @@
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::codec::form::OLD_PEER;
 use crate::types::{Recipient, Term, TypeConfig};
 
-use super::{Body, Message, OLD_PEER, Route};
+use super::{Body, Message, Route};
 
 /// Version 1 has no such field. A positional format finds its cluster id here.
 const VERSION: u64 = 2;

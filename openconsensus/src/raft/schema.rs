@@ -1,7 +1,6 @@
 //! Rolling upgrades: which schema version the members support, and the early checks of a request.
 //!
-//! The leader makes the final check. The early check keeps a request that will fail from delaying others, and is the
-//! only one if the leader runs an older release that trusts its followers.
+//! The leader makes the final check. The early check keeps a request that will fail from delaying others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

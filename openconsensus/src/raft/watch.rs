@@ -19,7 +19,7 @@ pub struct MetricsWatch<C: TypeConfig> {
     host_histograms: Option<Arc<Latest<Histograms>>>,
     has_diverged: Arc<Mutex<Option<bool>>>,
     #[cfg(feature = "metrics")]
-    exported: Arc<crate::export::Exported>,
+    exported: Arc<crate::monitoring::Exported>,
     /// A watch may move to another thread even if the runtime may not.
     clock: IfThreadSafe<dyn Clock>,
 }
@@ -38,7 +38,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
     }
 
     #[cfg(feature = "metrics")]
-    pub(crate) fn exported(&self) -> &crate::export::Exported {
+    pub(crate) fn exported(&self) -> &crate::monitoring::Exported {
         &self.exported
     }
 

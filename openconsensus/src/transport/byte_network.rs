@@ -21,11 +21,11 @@ use std::{fmt, io};
 use anyerror::AnyError;
 use bytes::Bytes;
 
-use crate::codec::form::{Field, Kind, Undecodable};
+use crate::codec::form::{Field, Kind, OLD_PEER, Undecodable};
 use crate::codec::{CommandGuard, EntryCodec};
 use crate::config::Config;
 use crate::host::Host;
-use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, OLD_PEER};
+use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message};
 use crate::network::{NetworkError, RaftNetwork};
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, Binding, BoxFuture, MaybeSend, MaybeSync, SnapshotStream};

@@ -42,7 +42,7 @@ const FIRST_FILES: &[&str] = &[
     id_file::LOCK,
     lease_promise::FILE,
     lease_promise::TEMPORARY,
-    crate::typed::saved::FILE,
+    crate::server::history::SAVED_FILE,
     retired::DIRECTORY,
     witness::DIRECTORY,
 ];

@@ -33,7 +33,7 @@ const NODE_FILES: &[&str] = &[
     last_peers::NAME,
     lease_promise::FILE,
     lease_promise::TEMPORARY,
-    crate::typed::saved::FILE,
+    crate::server::history::SAVED_FILE,
     plan::FIRST_START,
     retired::DIRECTORY,
 ];

@@ -40,6 +40,9 @@ pub type VisitKeys<B> = fn(&B, &mut dyn FnMut(&[u8]));
 /// Resolves when the streams of a node must end: to the failure if it is stale, and to `None` if it has stopped.
 type End = BoxFuture<'static, Option<Failure>>;
 
+/// The file in the data directory in which a graceful stop saves the history.
+pub(crate) const SAVED_FILE: &str = "subscription-history";
+
 /// The default size of a history.
 pub const HISTORY_BYTES: usize = 32 << 20;
 

@@ -17,10 +17,7 @@ use prost::Message;
 use super::data::AppliedFormat;
 use super::recorded::{AppliedBatch, Decoded};
 use crate::proto::data::{Applied, Encoding, SubscribeResponse};
-use crate::server::history::{Format, History};
-
-/// The file in the data directory.
-pub(crate) const FILE: &str = "subscription-history";
+use crate::server::history::{Format, History, SAVED_FILE};
 
 /// Ends with the format's version.
 const HEADER: &[u8] = b"openconsensus subscription history 1\n";
@@ -62,7 +59,7 @@ pub(super) fn save<C: StoredConfig>(
     let cluster = cluster.bits().to_le_bytes().into();
     let mut data = HEADER.to_vec();
     Contents { cluster, last_term: last.term, last_index: last.index, after, pages }.encode(&mut data)?;
-    let path = dir.join(FILE);
+    let path = dir.join(SAVED_FILE);
     let mut file = files::private().create(true).truncate(true).open(&path)?;
     let written = file.write_all(&data).and_then(|()| file.write_all(&crc32fast::hash(&data).to_le_bytes()));
     // A full disk needs the space.
@@ -74,7 +71,7 @@ pub(super) fn load<C: StoredConfig>(
     dir: &Path,
     history: &History<AppliedBatch<C>>,
 ) -> Option<(ClusterId, LogId)> {
-    let file = Bytes::from(std::fs::read(dir.join(FILE)).ok()?);
+    let file = Bytes::from(std::fs::read(dir.join(SAVED_FILE)).ok()?);
     let (data, checksum) = file.split_last_chunk()?;
     let contents =
         data.strip_prefix(HEADER).filter(|_| crc32fast::hash(data) == u32::from_le_bytes(*checksum))?;

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 
+use openconsensus::monitoring::NodeHealth;
 use openconsensus::unstable::MembershipFields;
 use openconsensus::wire::{
-    AppendResult, Body, Compare, HealthReport, HostMessage, NodeIdentity, Quiesce, ReceivedSnapshot,
-    Recipient, Route, SessionCommand, SnapshotPart, Speed, TransferRejection, TransferStatus, VoterClock,
-    WriteRejection, WriteResult,
+    AppendResult, Body, Compare, HealthReport, HostIdentity, HostMessage, NodeIdentity, Quiesce,
+    ReceivedSnapshot, Recipient, Route, SessionCommand, SnapshotPart, Speed, TransferRejection,
+    TransferStatus, VoterClock, WriteRejection, WriteResult,
 };
 use openconsensus::{
     AppliedState, ChangeMembershipError, ClusterId, Entries, Entry, HardState, InstallSnapshot,
@@ -318,6 +319,23 @@ impl<C: TypeConfig> Fields for Membership<C> {
             .map_err(|found| Difference { advice, ..found })?;
         Err(Difference::of(self, expected))
     }
+}
+
+/// As `structs!`, for types that are non-exhaustive.
+macro_rules! open_structs {
+    ($($type:ty { $($field:ident),+ })+) => {$(
+        impl Fields for $type {
+            fn compare(&self, expected: &Self) -> Result<(), Difference> {
+                $(Pair(&self.$field, &expected.$field).check().map_err(|found| found.within(stringify!($field), &[]))?;)+
+                Whole::check(Pair(self, expected))
+            }
+        }
+    )+};
+}
+
+open_structs! {
+    NodeHealth { applied, apply_delay_ms, fault }
+    HostIdentity { deployment, store, incarnation }
 }
 
 impl<C: TypeConfig> Fields for Entries<C> {

@@ -80,14 +80,14 @@ impl Letter {
         matches!(self.body(), Some(Body::HeartbeatResponse { .. }))
     }
 
-    /// Whether it is a vote or pre-vote request.
+    /// Whether it is a request in an election, a pre-vote or a trial.
     pub fn is_vote_request(&self) -> bool {
-        matches!(self.body(), Some(Body::VoteRequest { .. }))
+        matches!(self.body(), Some(Body::VoteRequest { .. } | Body::TrialRequest { .. }))
     }
 
-    /// Whether it is a vote or pre-vote response.
+    /// Whether it is a response in an election, a pre-vote or a trial.
     pub fn is_vote_response(&self) -> bool {
-        matches!(self.body(), Some(Body::VoteResponse { .. }))
+        matches!(self.body(), Some(Body::VoteResponse { .. } | Body::TrialResponse { .. }))
     }
 
     /// Whether it is a snapshot.
@@ -101,7 +101,11 @@ impl Letter {
 pub fn is_advisory(body: &Body<Test>) -> bool {
     matches!(
         body,
-        Body::Health(_) | Body::TransferBegun { .. } | Body::TransferDrained | Body::TransferAborted
+        Body::Health(_)
+            | Body::NeededEntries { .. }
+            | Body::TransferBegun { .. }
+            | Body::TransferDrained
+            | Body::TransferAborted
     )
 }
 

@@ -166,7 +166,7 @@ fn message(message: &Message<Test>) -> String {
         },
         Body::Removed { membership, .. } => format!(" by {}", id(*membership)),
         Body::ReadResponse { index, .. } => format!(" index {index}"),
-        Body::Quiesce(Quiesce::Wake) => String::new(),
+        Body::RemovalQuery | Body::Quiesce(Quiesce::Wake) => String::new(),
         other => format!(" {other:?}"),
     };
     format!("{name} term {term}{rest}")
@@ -196,6 +196,7 @@ pub(super) const KINDS: &[&str] = &[
     "TransferRequest",
     "TransferResponse",
     "Removed",
+    "RemovalQuery",
     "Wake",
     "IdentityRequest",
     "IdentityResponse",
@@ -240,6 +241,7 @@ fn body_name(body: &Body<Test>) -> &'static str {
         Body::TransferRequest { .. } => "TransferRequest",
         Body::TransferResponse { .. } => "TransferResponse",
         Body::Removed { .. } => "Removed",
+        Body::RemovalQuery => "RemovalQuery",
         Body::Quiesce(Quiesce::Wake) => "Wake",
         Body::IdentityRequest { .. } => "IdentityRequest",
         Body::IdentityResponse { .. } => "IdentityResponse",

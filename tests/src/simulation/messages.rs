@@ -43,7 +43,7 @@ pub(super) enum MessageKind {
     Declined,
     TransferRequest,
     TransferResponse,
-    /// A message of a trial election, or a claim after it.
+    /// A request or response in a trial election.
     Trial,
     /// A report of health, speed or needed entries, or a request for one.
     Report,
@@ -93,15 +93,14 @@ impl MessageKind {
             Body::ChangeResponse { .. } => Self::ChangeResponse,
             Body::TimeoutNow => Self::TimeoutNow,
             Body::TimeoutNowDeclined => Self::Declined,
-            Body::TransferRequest { .. } => Self::TransferRequest,
+            Body::TransferRequest { .. } | Body::TrialInvitation { .. } | Body::LeadershipClaim { .. } => {
+                Self::TransferRequest
+            }
             Body::TransferResponse { .. }
             | Body::TransferBegun { .. }
             | Body::TransferDrained
             | Body::TransferAborted => Self::TransferResponse,
-            Body::TrialInvitation { .. }
-            | Body::TrialRequest { .. }
-            | Body::TrialResponse { .. }
-            | Body::LeadershipClaim { .. } => Self::Trial,
+            Body::TrialRequest { .. } | Body::TrialResponse { .. } => Self::Trial,
             Body::Health(_) | Body::NeededEntries { .. } | Body::SpeedRequest { .. } | Body::Speed(_) => {
                 Self::Report
             }
@@ -117,7 +116,7 @@ impl MessageKind {
     /// The coverage count for delivering this kind.
     pub(super) fn count(self) -> Count {
         match self {
-            Self::PreVote => Count::PreVotes,
+            Self::PreVote | Self::Trial => Count::PreVotes,
             Self::Vote => Count::Votes,
             Self::TransferVote => Count::TransferVotes,
             Self::PreVoteResponse => Count::PreVoteAnswers,
@@ -138,7 +137,7 @@ impl MessageKind {
             Self::TimeoutNow => Count::TimeoutNows,
             // An up-to-date target declines too rarely to have a count of its own.
             Self::Declined => Count::TimeoutNows,
-            Self::TransferRequest | Self::Trial => Count::TransferRequests,
+            Self::TransferRequest => Count::TransferRequests,
             Self::TransferResponse => Count::TransferAnswers,
             Self::Removed => Count::RemovedTold,
             Self::IdentityRequest => Count::IdentityRequests,

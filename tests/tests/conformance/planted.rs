@@ -25,7 +25,7 @@ use bugs::{Bug, Survey};
 fn log_suite_catches_every_planted_bug() {
     let checks =
         ["every_field_of_the_hard_state_is_stored", "every_field_of_an_entry_is_stored_at_any_index"];
-    assert_eq!(measure(&checks, 2, &|| block_on(broken_log::run_suite())), 229);
+    assert_eq!(measure(&checks, 2, &|| block_on(broken_log::run_suite())), 233);
 }
 
 #[test]

@@ -213,11 +213,7 @@ fn leader_whose_clock_steps_keeps_leading_while_only_the_witness_responds() {
         assert_eq!(cluster.metrics(leader).term, term);
 
         cluster.start(other).await;
-        cluster
-            .until(TIMEOUT, "the other voter to lead", || {
-                (cluster.metrics(3).leader == Some(other)).then_some(())
-            })
-            .await;
+        cluster.world().let_pass(Duration::from_secs(1)).await;
         assert_eq!(skew_after_write(&cluster, 3).await, Some(0));
     });
 }

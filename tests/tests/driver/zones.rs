@@ -107,14 +107,12 @@ fn a_replacement_must_leave_enough_zones_up() {
 }
 
 #[test]
-fn the_first_zone_needs_a_response_of_every_member() {
+fn the_first_zone_needs_only_a_quorum() {
     for_seeds("cargo test -p openconsensus-tests --test driver the_first_zone", 1, |sim| {
         sim.run(async {
             let cluster = start(sim, 3, &[], SimOptions::default()).await;
             cluster.kill(1 + cluster.leader().await % 3);
-            let error =
-                change(&cluster, MembershipChange::SetZones([(1, "a".to_owned())].into())).await.unwrap_err();
-            assert!(error.to_string().contains("do not respond"), "{error}");
+            change(&cluster, MembershipChange::SetZones([(1, "a".to_owned())].into())).await.unwrap();
         });
     });
 }

@@ -4,7 +4,7 @@
 use openconsensus::engine::Input;
 use openconsensus::wire::{AppendResult, Body, Quiesce};
 use openconsensus::{
-    Config, Entries, Entry, Fatal, Index, InstallSnapshot, LogId, MembershipAt, Message, Payload, RoleName,
+    Config, Entries, Entry, Index, InstallSnapshot, LogId, MembershipAt, Message, Payload, RoleName,
     SnapshotMeta, Term,
 };
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Test};
@@ -103,12 +103,15 @@ fn leader_contradicting_committed_entry_stops_node() {
         cluster.settle();
         assert_eq!((cluster.committed(3), cluster.terms(3)), (3, vec![1, 2, 2]));
         let text = format!("{body:?}");
-        let caught = panics::catch(|| cluster.receive(3, 2, Message::new(3, body)));
+        let caught = panics::catch(|| {
+            cluster.receive(3, 2, Message::new(3, body));
+            cluster.settle();
+        });
         let message = caught.expect_err(&text).message;
         let expected =
             format!("node 2 leads in term 3 and says that its log has {contradicting}, which contradicts");
         assert!(message.contains(&expected), "{text}: {message}");
-        assert!(Fatal::Panicked(message).history_conflict().is_some());
+        assert_eq!(cluster.node(3).disk.hard_state.commit, 3, "a restart would forget the conflict");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::monitoring::PriorityWait;
-use openconsensus::wire::{Body, VoteKind};
+use openconsensus::wire::Body;
 use openconsensus::{Config, MembershipChange, Message, Tuning};
 use openconsensus_tests::engines::{Cluster, ELECTION_TIMEOUT_MS as TIMEOUT, Letter, Outcome, Priorities};
 
@@ -23,7 +23,7 @@ fn led_by_1(config: Config) -> Cluster {
 }
 
 fn is_request(msg: &Letter) -> bool {
-    matches!(msg.body(), Some(Body::TransferRequest { .. }))
+    matches!(msg.body(), Some(Body::LeadershipClaim { .. }))
 }
 
 /// Runs until a message satisfies `predicate`, and intercepts it.
@@ -176,8 +176,8 @@ fn later_term_in_probe_response_does_not_depose_leader() {
     let mut cluster = led_by_1(config());
     let term = cluster.term(1);
     let probe = next_message(&mut cluster, Letter::is_vote_request);
-    let Some(&Body::VoteRequest { campaign, .. }) = probe.body() else { panic!("{probe:?}") };
-    let response = Body::VoteResponse { kind: VoteKind::Pre, campaign, granted: false, clock: None };
+    let Some(&Body::TrialRequest { trial }) = probe.body() else { panic!("{probe:?}") };
+    let response = Body::TrialResponse { trial };
     cluster.receive(3, 2, Message::new(term + 5, response));
     cluster.run(2 * TIMEOUT);
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(1), term));

@@ -409,13 +409,25 @@ fn held(cluster: &Cluster, id: u64) -> u64 {
 
 /// The engine knows no free space, so it holds only `log_keep_bytes` for an absent member.
 #[test]
-fn member_that_is_silent_for_a_second_keeps_its_log() {
+fn member_that_is_silent_for_a_second_after_its_snapshot_keeps_its_log() {
     let tuning = Tuning { log_keep_bytes: 0, ..Tuning::default() };
     let mut cluster = Cluster::with_config(3, Config { tuning, ..manual() });
+    cluster.sends_advisories = true;
     cluster.elect(1);
-    cluster.run(ELECTION_TIMEOUT_MS);
     cluster.isolate(&[3]);
     write(&mut cluster, 10);
+    cluster.run(10 * ELECTION_TIMEOUT_MS);
+    cluster.build_snapshot(1);
+    write(&mut cluster, 10);
+    cluster.heal();
+    let installed = cluster.metrics(1).snapshot;
+    let has_entries = |letter: &Letter| {
+        letter.to == 3 && matches!(letter.body(), Some(Body::Append { entries, .. }) if !entries.is_empty())
+    };
+    cluster.run_but(2 * ELECTION_TIMEOUT_MS, has_entries);
+    assert_eq!(cluster.metrics(3).applied, installed);
+
+    cluster.isolate(&[3]);
     cluster.run(1_000);
     cluster.build_snapshot(1);
     assert_eq!(held(&cluster, 1), 10);
@@ -444,7 +456,8 @@ fn lag_that_comes_and_goes_causes_at_most_one_report_per_heartbeat() {
     cluster.sends_advisories = true;
     let reports = Cell::new(0);
     let count = |letter: &Letter| {
-        let is_report = letter.to == 2 && letter.body().is_some_and(|body| matches!(body, Body::Health(_)));
+        let is_report =
+            letter.to == 2 && letter.body().is_some_and(|body| matches!(body, Body::NeededEntries { .. }));
         reports.set(reports.get() + u64::from(is_report));
         false
     };

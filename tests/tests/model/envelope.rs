@@ -68,6 +68,10 @@ impl Envelope {
                 | Body::ReadResponse { .. }
                 | Body::TimeoutNow
                 | Body::TimeoutNowDeclined
+                | Body::CommitQuery { .. }
+                | Body::CommitQueryResponse { .. }
+                | Body::TrialInvitation { .. }
+                | Body::LeadershipClaim { .. }
                 | Body::TransferRequest { .. }
                 | Body::TransferResponse { .. } => true,
                 // The receiver may respond to these even if they are stale.

@@ -12,7 +12,7 @@ impl System {
     /// Each voter that outranks the leader passes its probation. The requests are left in flight.
     pub(crate) fn pass_probations(&self, state: &mut State, leader: u64) {
         let is_request = |envelope: &Envelope| {
-            matches!(envelope.packet, Packet::Message(Message { body: Body::TransferRequest { .. }, .. }))
+            matches!(envelope.packet, Packet::Message(Message { body: Body::LeadershipClaim { .. }, .. }))
         };
         let now = state.node(leader).now;
         self.pass_time(state);

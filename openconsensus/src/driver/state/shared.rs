@@ -83,7 +83,7 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// The verdict of the latest replica comparison that had one for this node.
     pub(crate) has_diverged: Arc<Mutex<Option<bool>>>,
     #[cfg(feature = "metrics")]
-    pub(crate) exported: Arc<crate::export::Exported>,
+    pub(crate) exported: Arc<crate::monitoring::Exported>,
     /// A comparison has found the state to differ, so the node serves no reads.
     pub(crate) is_state_suspect: AtomicBool,
     pub(crate) leadership: Arc<Latest<Leadership>>,
@@ -223,6 +223,7 @@ impl<C: TypeConfig> Shared<C> {
             role: RoleName::Follower,
             leader: None,
             lease_ms: None,
+            forfeited_ms: 0,
             peers: BTreeMap::new(),
             fatal: Some(reason),
             ..RaftMetrics::clone(&last.metrics)

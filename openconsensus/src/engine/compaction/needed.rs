@@ -156,8 +156,14 @@ impl<C: TypeConfig> Engine<C> {
             health.fault == Some(HealthFault::ApplyStalled)
                 && self.config().tuning.snapshot_install_timeout_ms <= health.apply_delay_ms
         });
-        peer.is_alive_within(self.config().tuning.write_stall_timeout_ms, now)
-            && !(hangs && self.is_on_host())
+        // A node that works off a backlog, as after an install, may pause for seconds.
+        let (config, is_catching_up) = (self.config(), peer.catch_up.is_some());
+        let patience_ms = (2 * config.election_timeout_ms_max()).max(if is_catching_up {
+            config.tuning.write_stall_timeout_ms
+        } else {
+            0
+        });
+        peer.is_alive_within(patience_ms, now) && !(hangs && self.is_on_host())
     }
 
     /// Whether this node may hold entries beyond those that it always retains.

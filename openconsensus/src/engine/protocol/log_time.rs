@@ -20,6 +20,10 @@ impl<C: TypeConfig> Engine<C> {
 
     #[inline]
     pub(super) fn on_time_of_day(&mut self, now: Instant, time: LogTime) {
+        // A former sole voter now has other clocks to ask.
+        if self.clock.is_unconfirmed && !self.is_sole_voter() {
+            self.clock.compare_again();
+        }
         if self.clock.set_wall(time) {
             self.on_clock_ahead(now);
         }
@@ -39,7 +43,9 @@ impl<C: TypeConfig> Engine<C> {
             ahead_ms = self.clock.excess().unwrap_or_default().as_millis() as u64,
             "the wall clock is ahead of log time, which follows only the clocks of a majority"
         );
-        if !self.is_sole_voter() {
+        if self.is_sole_voter() {
+            self.clock.is_unconfirmed = true;
+        } else {
             self.mark_dirty();
             self.clock.await_round(round);
             self.timers.set(Timer::Tick, now);

@@ -161,7 +161,7 @@ impl Reply {
 }
 
 /// Responses and calls overtake each other, so other messages stay in their lane. For example, a follower must learn the index of a
-/// forwarded write before its commit. Health reports travel as `ReadResponse`.
+/// forwarded write before its commit.
 fn may_divert<C: TypeConfig>(message: &Message<C>) -> bool {
-    Reply::of(message).is_some() || matches!(message.body, Body::ReadResponse { .. })
+    Reply::of(message).is_some() || matches!(message.body, Body::ReadResponse { .. } | Body::Health(_))
 }

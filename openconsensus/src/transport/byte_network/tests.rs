@@ -313,7 +313,7 @@ fn abandoned_uploads_are_bounded_and_expire() {
 fn an_upload_allows_no_gap() {
     let fixture = Fixture::new();
     fixture.call(begin(2, 1));
-    fixture.assert_fails(chunk(2, 1, true), "missing");
+    assert_eq!(fixture.call(chunk(2, 1, true)), None, "it is complete without its first byte");
 }
 
 #[test]

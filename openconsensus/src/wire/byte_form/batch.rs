@@ -202,6 +202,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Message<C> {
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
-        BatchReader::new(std::mem::take(bytes)).take_message()?.decode::<C, K>()
+        let mut reader = BatchReader::new(std::mem::take(bytes));
+        let message = reader.take_message()?;
+        *bytes = reader.bytes;
+        message.decode::<C, K>()
     }
 }

@@ -11,8 +11,8 @@ use crate::node::discovery::{evictions, last_peers};
 use crate::node::{fencing, id_file, plan, witness};
 use crate::process::new_directory::LOST_AND_FOUND;
 use crate::process::{atomic_file, lease_promise};
+use crate::server::history;
 use crate::store::SUPPLIED_FILES;
-use crate::typed::saved;
 
 /// What belongs to the directory rather than to the member.
 const KEPT: &[&str] = &[
@@ -34,7 +34,7 @@ const NODE_FILES: &[&str] = &[
     fencing::MARKER,
     lease_promise::FILE,
     lease_promise::TEMPORARY,
-    saved::FILE,
+    history::SAVED_FILE,
 ];
 /// What conversions and migrations of the supplied stores leave.
 const FORMER_STORES: &[&str] =

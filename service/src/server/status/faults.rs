@@ -42,10 +42,10 @@ pub(super) fn clock_ahead(skew_ms: i64) -> Option<Fault> {
     (0 < skew_ms && SKEW_MS_MAX < skew_ms.unsigned_abs()).then(|| Fault {
         name: "clock_ahead".into(),
         cause: format!(
-            "its clock is {} log time, so its election after a restart may end leases early",
+            "its clock is {} log time, which jumps and ends leases early if a majority's clocks get ahead",
             describe_offset(skew_ms)
         ),
-        remedy: "correct its clock, or if that is right, the leader's".into(),
+        remedy: "correct its clock, or if that is right, those of the others".into(),
     })
 }
 

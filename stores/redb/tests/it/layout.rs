@@ -31,7 +31,8 @@ const MEMBERSHIP: &[u8] = b"\x02\x01\x02\0\0\x02\x01\x03a:1\x02\x03b:2\0\0\0";
 
 /// The records of a file, and the names of its tables.
 fn meta(path: &Path) -> (BTreeMap<String, Vec<u8>>, Vec<String>) {
-    let transaction = Database::open(path).unwrap().begin_read().unwrap();
+    let database = Database::open(path).unwrap();
+    let transaction = database.begin_read().unwrap();
     let table = transaction.open_table(TableDefinition::<&str, &[u8]>::new("openconsensus.meta")).unwrap();
     let records = table.iter().unwrap().map(|pair| {
         let (key, value) = pair.unwrap();

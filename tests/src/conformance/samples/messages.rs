@@ -128,7 +128,7 @@ impl<C: TypeConfig> Values<'_, C> {
                 ..HealthReport::default()
             };
             report.health.applied = flag.then(|| self.number());
-            report.health.apply_delay_ms = self.number() & u64::from(u32::MAX);
+            report.health.apply_delay_ms = self.bits() & u64::from(u32::MAX);
             report.health.fault = flag.then_some(HealthFault::SnapshotStalled);
             bodies.extend([
                 Body::Health(Box::new(report)),

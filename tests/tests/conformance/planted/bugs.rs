@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 const UNSENT: [&str; 7] =
     ["SetZones", "SetCommitZones", "BeingReplaced", "Dropped", "Unknown", "StillCatchingUp", "Fatal"];
 
-/// The ends of the paths that a correct part may drop: placeholders, a hint, and the size of a stored snapshot.
-const OPTIONAL: [&str; 4] = ["commands.*.log_id", "commands.*.time", "NotLeader.leader", "_meta.size_bytes"];
+/// The ends of the paths that a correct part may drop: placeholders, a hint, the size of a stored snapshot, and the version of the serde form.
+const OPTIONAL: [&str; 5] =
+    ["message.version", "commands.*.log_id", "commands.*.time", "NotLeader.leader", "_meta.size_bytes"];
 
 /// The ends of the paths whose numbers use the top bit: node ids, random ids and markers.
-const UNSIGNED: [&str; 18] = [
+const UNSIGNED: [&str; 21] = [
     "*",
     ".id",
     "node_id",
@@ -29,7 +30,10 @@ const UNSIGNED: [&str; 18] = [
     "process",
     "campaign",
     "transfer",
-    "question",
+    "request_id",
+    "trial",
+    "incarnation",
+    "digest",
     "checksum",
     "group",
     "ReadResponse.read",
@@ -139,8 +143,8 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
     let mut all = Vec::new();
     if values.contains(&Value::Null) {
         all.extend([Constant(Value::Null), NotCleared]);
-        // No node sends a route to itself, a quorum of zero zones or an empty reason, and no entry has the index 0.
-        all.extend((!is(&["between", "zones", "reason", "contradicted_at"])).then_some(ZeroIsAbsent));
+        // No node sends a route to itself, a quorum of zero zones or an empty reason, no entry has the index 0, and no fault is zero.
+        all.extend((!is(&["route", "zones", "reason", "fault", "contradicted_at"])).then_some(ZeroIsAbsent));
     }
     let variants: BTreeMap<_, _> =
         values.iter().rev().filter_map(|value| Some((variant(value)?, value))).collect();
@@ -153,7 +157,13 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
             all.extend([Constant(json!(0)), Narrowed(64), Narrowed(127)])
         }
         Some(Value::Number(_)) if is(&["zones.commit"]) => all.push(Constant(json!(1))),
-        Some(Value::Number(_)) if is(&["schema"]) => all.extend([Constant(json!(0)), Narrowed(16)]),
+        // These have at most 32 bits.
+        Some(Value::Number(_)) if is(&["schema", "apply_delay_ms", "Buckets.first", "digests.*"]) => {
+            all.extend([Constant(json!(0)), Narrowed(16)])
+        }
+        Some(Value::Number(number)) if number.is_f64() || is(&["application_data.*"]) => {
+            all.push(Constant(json!(0)))
+        }
         Some(Value::Number(_)) => {
             all.extend([Constant(json!(0)), Narrowed(32)]);
             all.extend((!is(&["time"])).then_some(Rounded));
@@ -191,7 +201,7 @@ impl Bug {
     pub(super) fn body_variant(&self) -> Option<&str> {
         match (&self.path[..], &self.damage) {
             ([body, variant, ..], _) | ([body], Damage::Lost(variant) | Damage::Confused(variant, _))
-                if body == "body" =>
+                if body == "content" =>
             {
                 Some(variant)
             }

@@ -71,15 +71,34 @@ fn idle_leader_reports_a_late_current_snapshot_until_it_returns() {
 }
 
 #[test]
-fn leader_stays_while_writes_wait_for_current_snapshot_and_names_that_call() {
+fn leader_gives_way_while_writes_wait_for_a_backup() {
     simulate(BOTH_MODES, config(), async |fleet| {
         let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
         leader.write(1).await.unwrap();
-        let (last, before) = (leader.snapshot().await.unwrap().last.index, fleet.leadership(1));
+        let last = leader.snapshot().await.unwrap().last.index;
         *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() = Some((ms(60_000), fleet.world.any()));
-        let (opener, watch) = (leader.clone(), leader.metrics());
+        let opener = leader.clone();
         fleet.spawn(async move { opener.open_snapshot(last).await.is_ok() });
         fleet.world.let_pass(TIMEOUT).await;
+        fleet.spawn(async move { leader.write(1).await.is_ok() });
+        let has_moved = || fleet.leader(1).is_some_and(|leader| leader.id != 1);
+        fleet.until(ms(10_000), ms(100), "another leader", &has_moved).await;
+    });
+}
+
+#[test]
+fn leader_stays_while_writes_wait_for_the_snapshot_of_a_peer_and_names_that_call() {
+    simulate(BOTH_MODES, config(), async |fleet| {
+        let leader = fleet.bootstrap(1, &[1, 2, 3]).await;
+        fleet.kill(3);
+        fleet.world.let_pass(TIMEOUT * 10).await;
+        leader.write(1).await.unwrap();
+        let (last, before) = (leader.snapshot().await.unwrap().last.index, fleet.leadership(1));
+        leader.purge_log(last).await.unwrap();
+        *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() = Some((ms(60_000), fleet.world.any()));
+        let watch = leader.metrics();
+        fleet.restart(3).await;
+        fleet.world.let_pass(TIMEOUT * 10).await;
         // The backlog outlasts several heartbeats after the call has returned.
         fleet.replica(1, 1).unwrap().apply_faults.slow_down(TIMEOUT * 2);
         let fault = async {

@@ -90,45 +90,48 @@ fn write_at_the_instant_of_a_correction_has_the_right_time() {
 fn clocks_that_are_corrected_one_by_one_move_log_time_once() {
     in_both_modes(async |fleet| {
         let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
-        for expected_ms in [SLOW_MS, SLOW_MS, 0] {
-            let leader = group.leader();
-            group.set_clocks(&[leader], 0);
-            group.assert_writes_at(leader, expected_ms).await;
+        for (machine, expected_ms) in [(2, SLOW_MS), (1, 0), (3, 0)] {
+            group.set_clocks(&[machine], 0);
+            group.assert_writes_at(machine, expected_ms).await;
         }
     });
 }
 
 #[test]
-fn leader_whose_clock_steps_does_not_return_before_it_is_corrected() {
+fn correction_of_the_followers_reaches_an_idle_leader() {
     in_both_modes(async |fleet| {
-        let group = Group::boot(fleet, [1, 0, 0], 0).await;
-        group.set_clocks(&[1], HOURS_MS);
-        group.assert_writes_at(1, 0).await;
-        let leadership = fleet.leadership(1);
-        // Outlasts the back-off of its priority.
-        fleet.world.let_pass(ms(150_000)).await;
-        assert_eq!(fleet.leader(1).unwrap().counters.transfers_begun, 0);
-        fleet.leading(1).unwrap().transfer_leadership(Some(1)).await.unwrap_err();
-        assert_eq!(fleet.leadership(1), leadership);
-        group.assert_writes_at(1, 0).await;
-        assert_ne!(group.leader(), 1);
-
+        let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
+        group.set_clocks(&[2, 3], 0);
+        // It makes a quiesced follower read its clock.
+        fleet.leading(1).unwrap().read().await.unwrap();
         group.idle().await;
-        group.set_clocks(&[1], 0);
-        fleet.leading(1).unwrap().transfer_leadership(Some(1)).await.unwrap();
         group.assert_writes_at(1, 0).await;
     });
 }
 
 #[test]
-fn leader_that_shuts_down_passes_over_a_follower_whose_clock_is_ahead() {
+fn leader_whose_clock_steps_stays_and_keeps_log_time() {
+    in_both_modes(async |fleet| {
+        let group = Group::boot(fleet, [0; 3], 0).await;
+        let leadership = fleet.leadership(1);
+        for offset_ms in [HOURS_MS, 0] {
+            group.set_clocks(&[1], offset_ms);
+            group.assert_writes_at(1, 0).await;
+            group.idle().await;
+        }
+        assert_eq!(fleet.leadership(1), leadership);
+    });
+}
+
+#[test]
+fn successor_keeps_log_time_whichever_clock_is_ahead() {
     for ahead in [2, 3] {
         in_both_modes(async |fleet| {
             let group = Group::boot(fleet, [0; 3], 0).await;
             group.set_clocks(&[ahead], HOURS_MS);
             group.assert_writes_at(1, 0).await;
             group.idle().await;
-            assert_eq!(fleet.leading(1).unwrap().leave().await.unwrap(), Some(5 - ahead));
+            assert!(fleet.leading(1).unwrap().leave().await.unwrap().is_some());
             group.assert_writes_at(ahead, 0).await;
         });
     }
@@ -153,7 +156,7 @@ fn skew_reveals_one_wrong_clock_in_an_idle_group() {
         group.idle().await;
         fleet.world.let_pass(ms(10_000)).await;
         assert_eq!(skews(fleet), [Some(0), Some(0), Some(HOURS)]);
-        assert_ne!(group.leader(), 3);
+        assert_eq!(group.leader(), 3);
     });
 }
 

@@ -53,10 +53,7 @@ pub(super) fn is_as_listed(source: &Source, found: &mut Findings) {
         if let Some(cell) = mention.find(&["Cell", "RefCell", "OnceCell", "OnceLock"]) {
             found.add(mention.line, format!("a `{cell}` could be changed through a shared reference"));
         }
-        if is_feature(source)
-            && FOR_DRIVERS.contains(mention.name())
-            && !source.path.ends_with("/deprecated.rs")
-        {
+        if is_feature(source) && FOR_DRIVERS.contains(mention.name()) {
             found
                 .add(mention.line, format!("`{}` is for drivers, not for optional features", mention.name()));
         }
@@ -65,7 +62,7 @@ pub(super) fn is_as_listed(source: &Source, found: &mut Findings) {
 
 /// Messages and replies are public, so any code can build them. A feature can send only a `Notice`, but any reply.
 pub(super) fn features_build_no_evidence(source: &Source, found: &mut Findings) {
-    const MESSAGES: &[&str] = &["Body", "Rest", "Signal", "Reply", "WriteResult"];
+    const MESSAGES: &[&str] = &["Body", "Quiesce", "Reply", "WriteResult"];
     const HARMLESS: &[&str] = &[
         "Reply::SchemaUnsupported",
         "Reply::TransferFailed",

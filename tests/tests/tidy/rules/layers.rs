@@ -45,6 +45,7 @@ const CORE: &[&str] = &[
     "transport::byte_network",
     "transport",
     "export",
+    "unstable",
     "guide",
 ];
 

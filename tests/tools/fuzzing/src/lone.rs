@@ -356,24 +356,13 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
             kind: kind(input),
             campaign: input.number(),
             granted: input.below(2) == 0,
-            clock: Some(Box::new(VoterClock {
-                wall: time(input),
-                log_time: time(input),
-                forfeited_ms: input.number(),
-            })),
+            clock: Some(Box::new(clock(input))),
         },
         2..=4 => {
             let prev = log_id(input);
             Body::Append { prev, entries: entries(input, prev), commit: input.number() }
         }
-        5 | 6 => {
-            let result = match input.below(4) {
-                0 | 1 => AppendResult::Matched { matched: input.number() },
-                2 => AppendResult::Conflict { rejected: input.number(), hint: log_id(input) },
-                _ => AppendResult::StaleTerm,
-            };
-            Body::AppendResponse { result }
-        }
+        5 | 6 => Body::AppendResponse { result: append_result(input) },
         7 => Body::Heartbeat {
             round: input.number(),
             commit: log_id(input),
@@ -423,6 +412,10 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
             },
         },
     }
+}
+
+fn clock(input: &mut BytesIn<'_>) -> VoterClock {
+    VoterClock { wall: time(input), log_time: time(input), forfeited_ms: input.number() }
 }
 
 fn time(input: &mut BytesIn<'_>) -> Option<LogTime> {
@@ -476,5 +469,13 @@ fn change(input: &mut BytesIn<'_>) -> MembershipChange<Test> {
         6 => MembershipChange::SetVoters(set),
         7 => MembershipChange::SetZones(input.zones(set)),
         _ => MembershipChange::SetCommitZones(input.below(4) as u32),
+    }
+}
+
+fn append_result(input: &mut BytesIn<'_>) -> AppendResult {
+    match input.below(4) {
+        0 | 1 => AppendResult::Matched { matched: input.number() },
+        2 => AppendResult::Conflict { rejected: input.number(), hint: log_id(input) },
+        _ => AppendResult::StaleTerm,
     }
 }

@@ -72,7 +72,7 @@ impl ReceivedReport {
         let late_until = if delay_max <= millis(report.health.apply_delay_ms) {
             applied_since + backoff_period(config, 0)
         } else {
-            previous.map_or(now, |it| it.late_until.min(it.at + probation_period(config)))
+            previous.map_or(now, |it| it.late_until.min(it.applied_since + probation_period(config)))
         };
         Self { report, at: now, delayed_until, applied_since, late_until }
     }
