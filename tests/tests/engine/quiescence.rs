@@ -114,8 +114,8 @@ fn write_on_quiesced_leader_wakes_no_node() {
     // Per write and follower: an append, its acknowledgement and a commit notification.
     assert_eq!(sent(&cluster) - before, 10 * 2 * 3);
     cluster.run(QUIESCENCE_MS_MAX / 4);
-    // Finally, one more quiesce request and acknowledgement per follower.
-    assert_eq!(sent(&cluster) - before, 10 * 2 * 3 + 2 * 2);
+    // Finally, one more quiesce request, acknowledgement and health report per follower.
+    assert_eq!(sent(&cluster) - before, 10 * 2 * 3 + 2 * 3);
     assert!(cluster.alive().all(|id| cluster.commands(id).len() == 10));
 }
 

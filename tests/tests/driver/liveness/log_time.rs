@@ -93,6 +93,7 @@ fn clocks_that_are_corrected_one_by_one_move_log_time_once() {
         for (machine, expected_ms) in [(2, SLOW_MS), (1, 0), (3, 0)] {
             group.set_clocks(&[machine], 0);
             group.assert_writes_at(machine, expected_ms).await;
+            group.idle().await;
         }
     });
 }

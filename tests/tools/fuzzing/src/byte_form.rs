@@ -45,6 +45,9 @@ pub fn byte_form(data: &[u8]) {
     }
 }
 
+/// The number of `Message` in the header. The other types that are only sent follow it.
+const FIRST_SENT_KIND: u8 = 10;
+
 fn decodes<T: ByteForm<Kv>>(data: &[u8], is_same: fn(&T, &T) -> bool) -> bool {
     let value = match T::from_bytes::<PostcardCodec>(with_checksum(data)) {
         Ok(value) => value,
@@ -59,8 +62,15 @@ fn decodes<T: ByteForm<Kv>>(data: &[u8], is_same: fn(&T, &T) -> bool) -> bool {
 
     let error = |bytes: Vec<u8>| T::from_bytes::<PostcardCodec>(bytes).err().map(|error| error.kind());
     let random = crc32fast::hash(data) as usize;
-    assert_eq!(error(with_checksum(&[data, &[0]].concat())), Some(ErrorKind::Unsupported), "a trailing byte");
-    assert!(error(with_checksum(&data[..random % data.len()])).is_some(), "missing fields");
+    // A later release may extend what is sent, and a batch may end after any message.
+    if data[1] < FIRST_SENT_KIND {
+        assert_eq!(
+            error(with_checksum(&[data, &[0]].concat())),
+            Some(ErrorKind::Unsupported),
+            "a trailing byte"
+        );
+        assert!(error(with_checksum(&data[..random % data.len()])).is_some(), "missing fields");
+    }
     let at = random / 8 % bytes.len();
     assert!(error(bytes[..at].to_vec()).is_some(), "truncated to {at} bytes");
     bytes[at] ^= 1 << (random % 8);
