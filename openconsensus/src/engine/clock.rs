@@ -229,8 +229,10 @@ impl<C: TypeConfig> LogClock<C> {
             self.forfeited_ms = self.lag_ms(possible);
         }
         self.compared = self.wall;
-        // The voters must know of the forfeit before this leader grants a lease.
-        self.awaited_round = u64::from(before + (AHEAD_MAX.as_millis() as u64) < self.forfeited_ms);
+        // The voters must know of the forfeit before this leader grants a lease. And if its own clock is ahead, theirs may have been
+        // corrected since they voted.
+        let has_forfeited = before + (AHEAD_MAX.as_millis() as u64) < self.forfeited_ms;
+        self.awaited_round = u64::from(has_forfeited || self.excess().is_some());
         before != self.forfeited_ms
     }
 

@@ -299,6 +299,11 @@ impl FeatureCampaign {
         let is_plain = self.features.witnesses.is_empty() && self.features.zones.is_empty();
         let limit_ms = RECOVERY_TIMEOUTS_MAX * config.election_timeout_ms_max();
         let limit = if is_plain { Duration::from_millis(limit_ms) } else { lasting::recovery_max(config) };
+        // The repair may have restarted a sole voter.
+        let is_sole = |id| group.metrics(id).membership.membership.voters().len() == 1;
+        let has_sole_voter = group.running().into_iter().any(is_sole);
+        let limit =
+            limit + if has_sole_voter { config.start_wait(Duration::from_secs(1)) } else { Duration::ZERO };
         let (world, begin) = (group.world(), group.world().elapsed());
         loop {
             let outcome = group.write_within(put("repaired", "yes"), limit).await;

@@ -3,10 +3,11 @@
 //! An entry's *offset* is its timestamp minus the simulated time at which it was appended. A lease ends early by as much as the offset
 //! grows after its grant. The clocks count as right whenever they agree, so one run can contain many corrections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::engine::Input;
-use openconsensus::{LogId, LogTime, Membership, Payload};
+use openconsensus::wire::Body;
+use openconsensus::{LogId, LogTime, Membership, Message, Payload};
 
 use super::agenda::Due;
 use super::event::EventKind;
@@ -36,8 +37,10 @@ pub(super) struct WallClocks {
     reached_ms: i64,
     /// How often a clock has been set.
     steps: u64,
-    /// The node whose clock was set last, and when.
-    latest_step: (u64, i64),
+    /// The node whose clock was set last, if that has stepped forward, and when.
+    latest_step: (Option<u64>, u64),
+    /// Each node, with the peers that have sent it their clocks since then.
+    informed: BTreeSet<(u64, u64)>,
     appends: BTreeMap<LogId, Append>,
     /// The latest committed entry, its timestamp and its offset.
     committed: Option<(LogId, LogTime, i64)>,
@@ -70,7 +73,8 @@ impl WallClocks {
             reached_ms: 0,
             offsets_ms,
             steps: 0,
-            latest_step: (0, 0),
+            latest_step: (None, 0),
+            informed: BTreeSet::new(),
             appends: BTreeMap::new(),
             committed: None,
             grant: None,
@@ -88,13 +92,27 @@ impl WallClocks {
 
 impl World {
     pub(super) fn set_wall_clock(&mut self, id: u64, offset_ms: i64) {
-        let at_ms = self.true_ms();
         let Some(clocks) = &mut self.wall_clocks else { return };
-        clocks.offsets_ms[id as usize - 1] = offset_ms;
+        let step_ms = offset_ms - std::mem::replace(&mut clocks.offsets_ms[id as usize - 1], offset_ms);
         clocks.highest_ms[id as usize - 1] = offset_ms.max(clocks.highest_ms[id as usize - 1]);
-        clocks.latest_step = (id, at_ms);
+        clocks.latest_step = ((CUT_MAX_MS < step_ms).then_some(id), self.now_us);
+        clocks.informed.clear();
         clocks.steps += 1;
         self.used.add_if(Feature::WallClocks, offset_ms != 0);
+    }
+
+    /// Records the delivery of a message that may carry the sender's clock.
+    pub(super) fn note_clock_message(&mut self, from: u64, to: u64, sent_us: u64, message: &Message<Test>) {
+        let has_clock = matches!(
+            message.body,
+            Body::HeartbeatResponse { .. } | Body::VoteResponse { clock: Some(_), .. }
+        );
+        let is_current = self.nodes[&to].engine.as_ref().is_some_and(|engine| engine.term() == message.term);
+        if let Some(clocks) =
+            self.wall_clocks.as_mut().filter(|it| has_clock && is_current && it.latest_step.1 < sent_us)
+        {
+            clocks.informed.insert((to, from));
+        }
     }
 
     /// Gives the engine its wall clock, before each other input.
@@ -120,10 +138,10 @@ impl World {
             |ms: &i64| engine.membership().is_quorum(|id| *ms <= clocks.highest_ms[id as usize - 1]);
         clocks.reached_ms =
             clocks.highest_ms.iter().copied().filter(is_reached).fold(clocks.reached_ms, i64::max);
-        // The leader learns of another node's step from heartbeats.
-        let (stepped, stepped_at_ms) = clocks.latest_step;
+        // The leader can learn of another node's step only from its messages.
+        let has_heard = |voter| voter == id || clocks.informed.contains(&(id, voter));
         let is_known =
-            stepped == id || stepped_at_ms + engine.config().election_timeout_ms.cast_signed() <= at_ms;
+            clocks.steps == 0 || clocks.latest_step.0 == Some(id) || engine.membership().is_quorum(has_heard);
         let append = Append {
             at_ms,
             period: (clocks.are_right() && is_known).then_some(clocks.steps),
@@ -205,6 +223,7 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
     let has_other_voter = needs_other_full_voter(world.nodes[&first].engine().membership(), first);
     let offset_ms = 365 * 24 * HOUR_MS;
     let before_ms = write(plan, planner, world);
+    let forfeited_ms = world.nodes[&first].view.hard_state.forfeited_ms.cast_signed();
     let mut unset: Vec<u64> = plan.ids().collect();
     let mut after_ms = before_ms;
     while !unset.is_empty() {
@@ -218,7 +237,7 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
             "the step of leader {first} cuts leases by {cut_ms} ms"
         );
     }
-    let lag_ms = offset_ms - after_ms;
+    let lag_ms = offset_ms - forfeited_ms - after_ms;
     assert!(!has_other_voter || lag_ms <= CUT_MAX_MS, "log time lags all clocks by {lag_ms} ms");
     check_fast_winner(plan, planner, world, offset_ms);
 }

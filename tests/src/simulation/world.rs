@@ -770,7 +770,10 @@ impl World {
                 let inputs = host.detector.receive(now, from, message);
                 inputs.into_iter().for_each(|input| self.step(to, input, false));
             }
-            What::Message(message) => self.step(to, Input::Receive { from, message }, defers_effects),
+            What::Message(message) => {
+                self.note_clock_message(from, to, envelope.sent_us, &message);
+                self.step(to, Input::Receive { from, message }, defers_effects);
+            }
             What::Snapshot { id, request: snapshot, image } => {
                 let request = self.clients.request();
                 let node = self.nodes.get_mut(&to).expect("the node is running");

@@ -18,11 +18,13 @@ pub(super) struct Diagnosis {
     recovery_max: Duration,
     /// When each node was last named as sick.
     named_at: BTreeMap<u64, Duration>,
+    /// When each peer was last down. A fault may restart a node.
+    down_at: BTreeMap<u64, Duration>,
 }
 
 impl Diagnosis {
     pub(super) fn new(recovery_max: Duration) -> Self {
-        Self { recovery_max, named_at: BTreeMap::new() }
+        Self { recovery_max, named_at: BTreeMap::new(), down_at: BTreeMap::new() }
     }
 
     /// `since` is when the leader began to lead.
@@ -33,7 +35,10 @@ impl Diagnosis {
         let health = view.group.raft(leader).metrics().health();
         self.named_at
             .extend(health.peers().filter(|(_, peer)| peer.fault.is_some()).map(|(id, _)| (id, view.now)));
-        let judged_at = since + Duration::from_millis(DIAGNOSIS_TIMEOUTS * config.election_timeout_ms_max());
+        let down = health.peers().filter(|(id, _)| !view.nodes.contains_key(id));
+        self.down_at.extend(down.map(|(id, _)| (id, view.now)));
+        let time_to_judge = Duration::from_millis(DIAGNOSIS_TIMEOUTS * config.election_timeout_ms_max());
+        let judged_at = since + time_to_judge;
         // A sick leader makes its peers lag.
         if view.now < judged_at || !view.is_due && !view.able.contains(&leader) {
             return;
@@ -58,6 +63,8 @@ impl Diagnosis {
             if has_lost_call(self.recovery_max) || faults.lagging == Some(id) && !view.is_due {
                 expected.extend([LogLagging, Unreachable]);
             }
+            let has_just_started = self.down_at.get(&id).is_some_and(|at| view.now < *at + time_to_judge);
+            expected.extend(has_just_started.then_some(Unreachable));
             let has_faulty_link = view.nodes.keys().any(|peer| !faults.is_connected(id, *peer));
             if !view.is_due || has_faulty_link || has_lost_call(2 * self.recovery_max) {
                 // It may have tried to lead over faulty links or dead connections, or before the last change. The fault

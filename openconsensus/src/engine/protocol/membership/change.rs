@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::engine::catch_up::FEW_ENTRIES;
 use crate::engine::fingerprint::fingerprint;
 use crate::engine::protocol::leader::Requester;
 use crate::engine::protocol::log::Log;
@@ -9,6 +10,7 @@ use crate::engine::protocol::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, catch_up_patience, millis};
 use crate::error::ChangeMembershipError;
+use crate::health::PeerStatus;
 use crate::message::Body;
 use crate::types::{LogId, MembershipChange, TypeConfig};
 
@@ -90,17 +92,19 @@ impl<C: TypeConfig> Engine<C> {
             change.relaxed_zones(&cx.log).is_some_and(|zones| zones as usize <= zones_up)
                 && now < change.since + cx.config.stall_timeout()
         };
-        let awaits_state = |change: &DeferredChange<C>| match leader.newcomers(&cx, now, &change.change) {
-            Err(ChangeMembershipError::NotCaughtUp { id, limit: 0, .. }) => {
+        // With a limit of 0, only its state lags. Otherwise a lost append may have delayed its last few entries.
+        let awaits_learner = |change: &DeferredChange<C>| match leader.newcomers(&cx, now, &change.change) {
+            Err(ChangeMembershipError::NotCaughtUp { id, behind, limit }) => {
+                let is_near = |peer: PeerStatus| peer.has_log() || 0 < limit && behind <= FEW_ENTRIES;
                 now < change.since + catch_up_patience(cx.config)
                     && leader
                         .view(&cx, now)
                         .condition(id)
-                        .is_some_and(|peer| peer.has_log() && !peer.is_stalled())
+                        .is_some_and(|peer| is_near(peer) && !peer.is_stalled())
             }
             Ok(_) | Err(_) => false,
         };
-        let waits = |change| if is_settled { awaits_state(change) } else { unblocks(change) };
+        let waits = |change| if is_settled { awaits_learner(change) } else { unblocks(change) };
         let mut waiting = Vec::from_iter(leader.deferred_changes.iter().map(waits)).into_iter();
         let due: Vec<_> = leader.deferred_changes.extract_if(.., |_| waiting.next() == Some(false)).collect();
         for DeferredChange { requester, change, expected, .. } in due {
