@@ -196,7 +196,9 @@ fn a_full_stop_upgrades_from_a_release() {
     let found = get(&mut nodes[1]);
     let version = (20..=200).find(|version| found == format!("v{version}, version {version}")).expect(&found);
     assert_eq!(call(&mut nodes[0], "put key new"), format!("version {}", version + 1));
-    assert_eq!(call(&mut nodes[0], "compare"), "equal: true");
+    // Only the leader compares.
+    let compared = nodes.each_mut().map(|node| call(node, "compare"));
+    assert!(compared.iter().any(|it| it == "equal: true"), "{compared:?}");
 }
 
 #[tokio::test]
