@@ -31,15 +31,18 @@ pub use receive::listener::{BindError, GrpcServer, Serving};
 pub use receive::raft_service::GrpcService;
 pub use receive::rejections::RefusedCalls;
 pub use receive::router::{Next, Services};
-#[doc(hidden)]
-pub use receive::socket::Listener;
 pub use runtime::with_tokio;
 pub use send::peer::{PeerError, PeerErrorKind, PeerStatus};
-#[cfg(feature = "tls")]
-#[doc(hidden)]
-pub use tls::CertificateSummary;
 #[cfg(feature = "tls")]
 pub use tls::{Subject, Tls, TlsConfig, TlsError, TlsStatus, admin_dns_name};
 pub use wire::versions::{WIRE_VERSION, WIRE_VERSIONS};
 
 pub use openconsensus::{CodecError, EntryCodec, PostcardCodec, Receiver};
+
+/// What the other crates of this project need. Any release may change it.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::receive::socket::Listener;
+    #[cfg(feature = "tls")]
+    pub use crate::tls::CertificateSummary;
+}

@@ -21,7 +21,6 @@ pub trait Application: Sized + 'static {
     ///
     /// It costs a log entry per request, and the commands of one request, or of concurrent ones, may follow each other without it.
     /// So a new application should not use it for expiry, but compare with the time of its [`Stamp`](crate::Stamp) in `apply`.
-    #[deprecated(note = "compare with the time of the `Stamp` in `apply`, or add a command variant")]
     const PRELUDE: Option<CommandOf<Self>> = None;
 
     /// The store, such as `InMemory<Self>`.

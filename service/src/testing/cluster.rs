@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use openconsensus_network_grpc::Listener;
+use openconsensus_network_grpc::unstable::Listener;
 use tempfile::TempDir;
 
 use crate::client::Connection;

@@ -39,7 +39,6 @@ pub fn check_upgrade<Old: Application, New: Application>(
         }
         send::<New, Old>(&replayed).map_err(|error| stops("old", &replayed, &error))?;
     }
-    #[expect(deprecated, reason = "released applications define it")]
     let prelude = New::PRELUDE;
     for command in new.iter().chain(&prelude) {
         send::<New, New>(command).map_err(|error| stops("new", command, &error))?;

@@ -11,7 +11,6 @@ pub(super) async fn after_prelude<A: Application, T>(
     raft: &Raft<TypesOf<A>>,
     write: impl Future<Output = T>,
 ) -> T {
-    #[expect(deprecated, reason = "released applications define it")]
     let Some(command) = A::PRELUDE else { return write.await };
     let prelude = async {
         let _ = raft.write(command).await;

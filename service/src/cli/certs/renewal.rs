@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::Path;
 
-use openconsensus_network_grpc::CertificateSummary;
+use openconsensus_network_grpc::unstable::CertificateSummary;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Parser;
 use openconsensus::MembershipChange::Remove;
 use openconsensus_harness::poll;
-use openconsensus_network_grpc::Listener;
+use openconsensus_network_grpc::unstable::Listener;
 use openconsensus_service::client::status::cluster_status;
 use openconsensus_service::unstable::cli::{QueryArgs, query};
 use openconsensus_service::{Admin, Client, ClientOptions, Exit, NodeBuilder};

@@ -81,7 +81,9 @@ async fn a_backup_restores_a_cluster() {
 
     let backup = Backup::open_with_codec(file, MessagePackCodec).unwrap();
     let (log, state) = cluster.open(2);
-    restore_cluster(2, [(2, "2".into())].into(), TokioRuntime, log, state, backup.snapshot().unwrap()).await.unwrap();
+    restore_cluster(2, [(2, "2".into())].into(), TokioRuntime, log, state, backup.snapshot().unwrap())
+        .await
+        .unwrap();
     let (raft, _) = cluster.start(2).await.unwrap();
     assert_eq!(raft.session().write(&put("a", "2")).await.unwrap(), "++");
 }

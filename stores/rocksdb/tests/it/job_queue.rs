@@ -31,8 +31,12 @@ async fn start(
     let (log, state) = open(root.join(id.to_string()), &Identity::new("jobs", id), Jobs)?;
     let reader = state.reader();
     // Flushes and purges often, so that restarts replay from different entries, and the new node needs a checkpoint.
-    let mut config =
-        Config { snapshot_policy: SnapshotPolicy::Fixed, snapshot_after_entries: Some(200 + 100 * id), log_keep_entries: 500, ..Config::default() };
+    let mut config = Config {
+        snapshot_policy: SnapshotPolicy::Fixed,
+        snapshot_after_entries: Some(200 + 100 * id),
+        log_keep_entries: 500,
+        ..Config::default()
+    };
     config.tuning.log_hold_entries_max = 500;
     let raft = Raft::start(id, config, TokioRuntime, network.clone(), log, state).await?;
     Ok((raft.clone(), reader, server.serve(network.service(raft), None)))

@@ -149,6 +149,7 @@ impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASK
             // Long enough that CPU contention causes no election.
             election_timeout_ms: 2000,
             snapshot_after_entries: Some(100_000),
+            snapshot_policy: openconsensus::SnapshotPolicy::Fixed,
             log_keep_entries: 10_000,
             tuning: Tuning { heartbeat_interval_ms: Some(heartbeat_interval_ms), ..Tuning::default() },
             ..Config::default()
