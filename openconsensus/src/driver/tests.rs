@@ -15,11 +15,11 @@ use crate::error::{
     ChangeMembershipError, Fatal, InitializeError, JoinError, ReadError, SnapshotError, TransferError,
     WaitError, WriteError,
 };
-use crate::message::{AppendResult, Body, InstallSnapshot, Message, SnapshotMeta};
+use crate::message::{AppendResult, Body, InstallSnapshot, Message, SnapshotMeta, VoteKind, VoterClock};
 use crate::monitoring::metrics::{RaftMetrics, RoleName};
 use crate::network::NetworkError;
 use crate::raft::Raft;
-use crate::runtime::snapshot_stream;
+use crate::runtime::{AsyncRuntime, snapshot_stream};
 use crate::testing::U64;
 use crate::types::{ClusterId, Entry, LogId, Membership, NodeIdentity, Payload, Recipient, StoreId};
 
@@ -111,11 +111,7 @@ impl Node {
                 })
             })
             .expect("a vote request was sent");
-        node.deliver(
-            2,
-            node.metrics().term,
-            Body::VoteResponse { kind, campaign, granted: true, clock: None },
-        );
+        node.grant_vote(kind, campaign);
         node.ack(node.metrics().last.index);
         assert_eq!(node.metrics().role, RoleName::Leader);
         node
@@ -130,6 +126,18 @@ impl Node {
         let received = self.raft.receive(from, vec![self.message(term, body)]);
         self.runtime.run_until(received).unwrap().unwrap();
         self.runtime.run();
+    }
+
+    /// Node 2, whose wall clock agrees with this node's, grants its vote.
+    fn grant_vote(&self, kind: VoteKind, campaign: u64) {
+        let term = self.metrics().term;
+        let clock =
+            VoterClock { wall: Some(self.runtime.wall_clock().into()), log_time: None, forfeited_ms: 0 };
+        self.deliver(
+            2,
+            term,
+            Body::VoteResponse { kind, campaign, granted: true, clock: Some(Box::new(clock)) },
+        );
     }
 
     /// Node 2 acknowledges the log up to `matched`.

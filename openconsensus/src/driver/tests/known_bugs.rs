@@ -249,11 +249,7 @@ fn every_outcome_releases_in_flight_bytes() {
             });
             request.expect("a vote request was sent")
         });
-        node.deliver(
-            2,
-            node.metrics().term,
-            Body::VoteResponse { kind, campaign, granted: true, clock: None },
-        );
+        node.grant_vote(kind, campaign);
         node.ack(node.metrics().last.index);
         let mut write = node.pending_writes(1).remove(0);
         node.ack(node.metrics().last.index);

@@ -72,7 +72,8 @@ fn log_matches_the_spec() {
     assert_eq!(records, expected);
     assert_eq!(tables, ["openconsensus.entries", "openconsensus.meta"]);
 
-    let transaction = Database::open(&path).unwrap().begin_read().unwrap();
+    let database = Database::open(&path).unwrap();
+    let transaction = database.begin_read().unwrap();
     let table = TableDefinition::<u64, &[u8]>::new("openconsensus.entries");
     let table = transaction.open_table(table).unwrap();
     let record = |index: u64| table.get(index).unwrap().unwrap().value().to_vec();

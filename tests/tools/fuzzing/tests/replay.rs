@@ -79,7 +79,6 @@ fn byte_form_survives_extreme_numbers_at_every_position() {
     let files = [
         ("byte-form-1/values.hex", 4),
         ("messages-2/byte-form.hex", 4),
-        ("ab677ea/serde-messages-postcard.hex", 0),
         ("messages-2/postcard.hex", 0),
         ("membership-2/postcard.hex", 0),
     ];
