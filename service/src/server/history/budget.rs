@@ -4,13 +4,21 @@
 //! when half of the budget is used, and beyond the budget the response that was read least recently is dropped.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::PAGE_BYTES;
 
-/// What a stream hands to HTTP/2 at a time. That cannot be taken back. Outside the budget, a paused stream holds it, and at most one
+/// What a stream may always hand to HTTP/2 at a time. That cannot be taken back. Outside the budget, a paused stream holds it, and at most one
 /// response of this size.
 pub(super) const PIECE_BYTES: usize = 8 << 10;
+
+/// The total size of the larger pieces in flight. Each piece costs a system call and several wake-ups on both sides.
+const LARGE_PIECES_BYTES: usize = 16 << 20;
+
+/// A piece takes at most this fraction of what is left of that, so that paused streams use it up slowly.
+const LARGE_PIECE_DIVISOR: usize = 32;
 
 /// A response's checksum, and a number that is never reused.
 type Key = (u32, u64);
@@ -18,6 +26,7 @@ type Key = (u32, u64);
 pub(super) struct Budget {
     bytes_max: usize,
     held: Mutex<Held>,
+    large_pieces: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -44,7 +53,7 @@ pub(super) struct Reader<'a> {
 
 impl Budget {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, held: Mutex::default() }
+        Self { bytes_max, held: Mutex::default(), large_pieces: Arc::new(Semaphore::new(LARGE_PIECES_BYTES)) }
     }
 
     /// The size limit of the next page with several entries.
@@ -86,15 +95,18 @@ impl Held {
 }
 
 impl Reader<'_> {
-    /// A copy of the next piece, or `None` if the response was dropped to make room.
-    pub(super) fn next_piece(&mut self) -> Option<Vec<u8>> {
+    /// A copy of the next piece, with its permit if it is large. `None` if the response was dropped to make room.
+    pub(super) fn next_piece(&mut self) -> Option<(Vec<u8>, Option<OwnedSemaphorePermit>)> {
+        let pool = &self.budget.large_pieces;
+        let wanted = (self.bytes - self.offset).min(pool.available_permits() / LARGE_PIECE_DIVISOR);
+        let permit = pool.clone().try_acquire_many_owned(wanted as u32).ok().filter(|_| PIECE_BYTES < wanted);
         let held = &mut *self.budget.lock();
         let response = held.responses.get_mut(&self.key)?;
         held.clock += 1;
         response.read_at = held.clock;
         let start = self.offset;
-        self.offset = self.bytes.min(start + PIECE_BYTES);
-        Some(response.data[start..self.offset].to_vec())
+        self.offset = self.bytes.min(start + if permit.is_some() { wanted } else { PIECE_BYTES });
+        Some((response.data[start..self.offset].to_vec(), permit))
     }
 
     pub(super) fn has_begun(&self) -> bool {
@@ -114,5 +126,23 @@ impl Drop for Reader<'_> {
         if response.readers == 0 {
             held.remove(self.key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_are_large_until_paused_streams_hold_the_pool() {
+        let budget = Budget::new(64 << 20);
+        let first_piece = || budget.hold(vec![7; PAGE_BYTES]).next_piece().unwrap();
+        assert_eq!(first_piece().0.len(), PAGE_BYTES);
+        let paused = Vec::from_iter((0..1000).map(|_| first_piece()));
+        let held: usize = paused.iter().map(|(data, _)| data.len()).sum();
+        assert!(held <= LARGE_PIECES_BYTES + paused.len() * PIECE_BYTES, "{held}");
+        assert_eq!(first_piece().0.len(), PIECE_BYTES);
+        drop(paused);
+        assert_eq!(first_piece().0.len(), PAGE_BYTES);
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the responses of a subscription in small pieces, one at a time.
+//! Sends the responses of a subscription in pieces, one at a time.
 //!
 //! A response that went through tonic's encoder would stay in its buffer and in those of HTTP/2, several per stream, for as long as the
 //! client likes. So the stream frames its messages itself, and its body takes the place of tonic's.
@@ -76,6 +76,7 @@ enum Unsent<'a> {
 struct Piece {
     data: Vec<u8>,
     _turn: OwnedSemaphorePermit,
+    _share: Option<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for Piece {
@@ -117,8 +118,8 @@ impl<'a> Sender<'a> {
                 }
                 break;
             };
-            let (data, is_done) = match unsent {
-                Unsent::Small(data) => (std::mem::take(data), true),
+            let ((data, share), is_done) = match unsent {
+                Unsent::Small(data) => ((std::mem::take(data), None), true),
                 Unsent::Large(reader) => {
                     let dropped =
                         || Status::aborted("other streams needed the memory of an unread response: resume");
@@ -126,7 +127,7 @@ impl<'a> Sender<'a> {
                 }
             };
             self.unsent.take_if(|_| is_done);
-            let piece = Frame::data(Bytes::from_owner(Piece { data, _turn: turn }));
+            let piece = Frame::data(Bytes::from_owner(Piece { data, _turn: turn, _share: share }));
             self.frames.send(Ok(piece)).map_err(|_| Status::cancelled("the client has left"))?;
         }
         result
