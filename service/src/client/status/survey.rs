@@ -89,6 +89,12 @@ async fn fetch_status(client: &Admin, member: Member, cluster: Option<&str>) -> 
     let Some(status) = details.status.take() else {
         return silent.with_problem(Cause::Other, format!("{} responded without a status", member.address));
     };
+    if details.clock_ms == 0 {
+        return silent.with_problem(
+            Cause::Other,
+            "it runs a release before 0.2.0: use the `status` of that release".to_owned(),
+        );
+    }
     let pin = wrong_pin(client, &status);
     // A node without a cluster may be a member that has lost its data.
     if status.id != member.id || status.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster) {
