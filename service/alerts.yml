@@ -187,8 +187,8 @@ groups:
           summary: The clock of node {{ $labels.node }} differs from that of Prometheus by {{ $value | humanizeDuration }}
           description: Wrong clocks on a majority may end leases early. Check the time synchronization of the node, or of Prometheus if this fires on all nodes.
       - alert: %Name%ClockAhead
-        # In seconds. A negative skew may last for ever, and needs no action.
-        expr: openconsensus_clock_skew_seconds > 3 and on (job, instance, node) %prefix%_build_info
+        # In seconds. A negative skew may last for ever, and needs no action. So does forfeited time.
+        expr: openconsensus_clock_skew_seconds > 3 and on (job, instance, node) %prefix%_build_info unless openconsensus_clock_skew_seconds - openconsensus_forfeited_seconds <= 3
         for: 5m
         labels:
           severity: warning

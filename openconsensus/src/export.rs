@@ -116,7 +116,7 @@ impl MetricsExporter {
         let &Sample { metrics, health, has_diverged, clock_skew_ms } = sample;
         let out = Out { source: ("node", &metrics.id.to_string()), exported };
         out.divergence(has_diverged);
-        out.clock_skew(clock_skew_ms.map(|ms| ms.saturating_sub_unsigned(metrics.forfeited_ms)));
+        out.clock_skew(clock_skew_ms);
         out.own_health(health.map(Health::own));
         self.peers(&out, metrics, health);
         self.losses(&out, &metrics.membership.membership, health);
@@ -188,8 +188,7 @@ impl MetricsExporter {
             quorum_contact_ms,
             leader_contact_ms,
             lease_ms,
-            // Subtracted from the clock skew.
-            forfeited_ms: _,
+            forfeited_ms,
             elections_paused: _,
             heartbeats_paused: _,
             disk_stalled: _,
@@ -217,6 +216,7 @@ impl MetricsExporter {
         out.snapshot(*snapshot_bytes, *snapshot_age_ms);
         out.contacts(*quorum_contact_ms, *leader_contact_ms);
         out.gauge("openconsensus_lease_seconds", &[], seconds(*lease_ms));
+        out.gauge("openconsensus_forfeited_seconds", &[], seconds(Some(*forfeited_ms)));
         out.conditions(metrics);
         out.members(&membership.membership);
         out.queues(queues);

@@ -8,7 +8,7 @@
 //! clocks from then on. It lowers that amount once it has heard more clocks.
 //!
 //! For example, all nodes have been down for 100 s, and node 1 wins with the vote of node 2, whose clock is slow. Log time continues from
-//! the last entry, and 100 s are forfeited. If node 3 agrees with node 1, that stays. If it agrees with node 2, the clock of node 1 was
+//! the last entry, and 100 s are forfeited. If node 3 agrees with node 1, that stays, unless no command has been appended yet. If it agrees with node 2, the clock of node 1 was
 //! fast, and nothing remains forfeited.
 
 use std::time::{Duration, Instant};
@@ -70,6 +70,8 @@ pub(super) struct LogClock<C: TypeConfig> {
     voted: (Option<Reading>, u64),
     /// A leader appends no command until a quorum has responded to this heartbeat round, unless it is 0.
     awaited_round: u64,
+    /// The forfeit before this leader raised it at its election, until it appends a command.
+    revocable_ms: Option<u64>,
     /// The wall clock has stepped ahead while this node was the sole voter.
     pub(super) is_unconfirmed: bool,
 }
@@ -93,6 +95,7 @@ impl<C: TypeConfig> LogClock<C> {
             peers: Vec::new(),
             voted: (None, 0),
             awaited_round: 0,
+            revocable_ms: None,
             is_unconfirmed: false,
         }
     }
@@ -222,6 +225,7 @@ impl<C: TypeConfig> LogClock<C> {
     ) -> bool {
         let before = self.forfeited_ms;
         self.forfeited_ms = before.max(self.voted.1);
+        self.revocable_ms = Some(self.forfeited_ms);
         let known = self.time_of(last_term).max(self.voted.0.map(|it| it.time_at(self.now)));
         let (reached, possible) = self.quorum_clock(id, membership, Duration::MAX);
         self.jump(term, self.time().max(known.unwrap_or_default()).max(self.without_forfeit(reached)));
@@ -252,6 +256,7 @@ impl<C: TypeConfig> LogClock<C> {
         term: Term,
         membership: &Membership<C>,
         age_max: Duration,
+        has_granted: bool,
     ) -> Option<Duration> {
         self.peers.retain(|(id, _)| membership.is_member(*id));
         let has_responded =
@@ -260,11 +265,18 @@ impl<C: TypeConfig> LogClock<C> {
             self.awaited_round = 0;
         }
         let (reached, possible) = self.quorum_clock(id, membership, age_max);
+        // No lease depends on the new forfeit yet, so log time may still go as far as a quorum's clocks have reached.
+        let unforfeited = self.revocable_ms.filter(|ms| !has_granted && *ms < self.forfeited_ms);
+        let late_start = unforfeited.map(|ms| LogTime::from_millis(reached.as_millis().saturating_sub(ms)));
+        let start_jump = late_start.and_then(|time| self.jump_if_ahead(term, time));
         let lag_ms = self.lag_ms(possible);
         if lag_ms.saturating_add(AHEAD_MAX.as_millis() as u64) < self.forfeited_ms || lag_ms == 0 {
             self.forfeited_ms = lag_ms;
         }
-        let time = self.without_forfeit(reached);
+        self.jump_if_ahead(term, self.without_forfeit(reached)).or(start_jump)
+    }
+
+    fn jump_if_ahead(&mut self, term: Term, time: LogTime) -> Option<Duration> {
         let jump = Some(time.since(self.time())).filter(|jump| AHEAD_MAX < *jump)?;
         self.jump(term, time);
         Some(jump)

@@ -219,6 +219,21 @@ fn one_wrong_clock_after_a_full_restart_cuts_no_lease() {
     }
 }
 
+#[test]
+fn downtime_counts_if_the_right_clocks_are_heard_before_the_first_command() {
+    let mut cluster = reporting(3);
+    let before = write(&mut cluster, 1);
+    for (id, down_ms) in [(1, HOUR_MS), (2, 0), (3, HOUR_MS)] {
+        reboot(&mut cluster, id, before + down_ms);
+    }
+    cluster.cut(1, 3);
+    cluster.elect(1);
+    cluster.heal();
+    cluster.run(1_000);
+    assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + TIMEOUT_MS + 1_000);
+    assert_eq!(cluster.metrics(2).forfeited_ms, 0);
+}
+
 /// Otherwise the two right clocks would make up for it after the next restart, and cut the leases granted since.
 #[test]
 fn forfeited_time_is_stored() {

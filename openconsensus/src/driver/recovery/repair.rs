@@ -299,7 +299,9 @@ where
     // Move to a new term and store id: the old store may have voted in this term, and its peers still expect the old
     // id.
     let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
-    let hard_state = HardState { term, commit, store, ..HardState::default() };
+    // Log time continues, so it must not make up for the time that the old cluster has forfeited.
+    let forfeited_ms = recovered.hard_state.forfeited_ms;
+    let hard_state = HardState { term, commit, store, forfeited_ms, ..HardState::default() };
     log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
     let cluster = ClusterId::generate(runtime.random_bits());
     let stores = inserted([(id, store)]);

@@ -68,7 +68,14 @@ impl<C: TypeConfig> Engine<C> {
     #[cold]
     fn review_log_time(&mut self) {
         let forfeited_ms = self.clock.forfeited_ms();
-        let jump = self.clock.review(self.id, self.term, self.log.membership(), self.config.stall_timeout());
+        let has_granted = self.as_leader().is_none_or(|leader| leader.term_start() < self.log.last().index);
+        let jump = self.clock.review(
+            self.id,
+            self.term,
+            self.log.membership(),
+            self.config.stall_timeout(),
+            has_granted,
+        );
         if self.clock.forfeited_ms() != forfeited_ms {
             self.mark_dirty();
             self.writes.stage_hard_state();
