@@ -55,6 +55,14 @@ pub(crate) fn contradiction(
     )
 }
 
+/// Why a follower has stopped again, after a restart, that a leader had contradicted with the entry `named`.
+pub(crate) fn unverifiable_snapshot(leader: impl std::fmt::Display, named: LogId) -> String {
+    format!(
+        "conflicting histories: a leader has contradicted this node's committed entries with {named}, and a snapshot of node {leader} \
+         would now replace them. Keep this node's data: it may have acknowledged writes that the other nodes have lost"
+    )
+}
+
 /// Why a sole voter has stopped that lacks the committed entry `missed`.
 pub(crate) fn history_conflict(missed: LogId) -> String {
     format!(

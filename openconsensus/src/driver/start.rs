@@ -11,7 +11,7 @@ use super::state::published::Published;
 use super::state::task::spawn_boxed;
 use crate::config::ValidConfig;
 use crate::engine::{Engine, Input, Recovered};
-use crate::error::{StartError, history_conflict};
+use crate::error::StartError;
 use crate::message::Message;
 use crate::network::RaftNetwork;
 use crate::runtime::AsyncRuntime;
@@ -143,7 +143,6 @@ async fn start<C: TypeConfig>(
     (mut log, mut state_machine): (impl RaftLogStorage<C>, impl RaftStateMachine<C>),
 ) -> Result<Arc<Shared<C>>, StartError> {
     let state = load(&mut log).await?;
-    check_history(&state)?;
     let (recovered, snapshot_bytes, mut cached) =
         recover(id, &runtime, config.tuning.append_bytes_max, state, &mut log, &mut state_machine).await?;
     check_ids(id, &recovered, network)?;
@@ -160,7 +159,9 @@ async fn start<C: TypeConfig>(
     let is_row_check_due = sessions.is_some() && !state_machine.is_witness();
     let now = runtime.now();
     let stored = log_state(&recovered);
-    let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
+    let refusal =
+        if stored.hard_state.contradicted_at.is_some() { StartError::HistoryConflict } else { corruption };
+    let mut engine = Engine::new(config.clone(), recovered, now).map_err(refusal)?;
     let start_wait = context.is_none().then(|| config.start_wait(network.reconnect_delay()));
     begin_start_wait(id, &mut engine, now, start_wait);
     engine.restore_log_sizes(&sizes);
@@ -199,11 +200,6 @@ async fn start<C: TypeConfig>(
     let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, log_hold);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
-}
-
-fn check_history<C: TypeConfig>(state: &LogState<C>) -> Result<(), StartError> {
-    let missed = state.hard_state.contradicted_at;
-    missed.map_or(Ok(()), |missed| Err(StartError::HistoryConflict(history_conflict(missed))))
 }
 
 fn warn_of_owners<C: TypeConfig>(

@@ -229,11 +229,8 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// # Errors
     ///
-    /// `recovered` is inconsistent, or [contradicted](HardState::contradicted_at). The node has lost durable state and must not vote.
+    /// `recovered` is inconsistent, or that of a [contradicted](HardState::contradicted_at) sole voter. The node has lost durable state and must not vote.
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
-        if let Some(missed) = recovered.hard_state.contradicted_at {
-            return Err(history_conflict(missed));
-        }
         let first_hard_state = recovered.first_hard_state();
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
         let log = Log::recover(&recovered)?;
@@ -250,7 +247,7 @@ impl<C: TypeConfig> Engine<C> {
             voted_for: recovered.hard_state.voted_for,
             claimed_by: recovered.hard_state.cluster,
             promise_ms: recovered.hard_state.promise_ms,
-            contradicted_at: None,
+            contradicted_at: recovered.hard_state.contradicted_at,
             conflict: None,
             diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
@@ -296,6 +293,9 @@ impl<C: TypeConfig> Engine<C> {
             heartbeats_paused: false,
             failed: false,
         };
+        if let Some(missed) = engine.contradicted_at.filter(|_| engine.is_sole_voter()) {
+            return Err(history_conflict(missed));
+        }
         engine.begin(now, first_hard_state.is_some());
         Ok(engine)
     }

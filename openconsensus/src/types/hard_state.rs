@@ -26,7 +26,8 @@ pub struct HardState<C: TypeConfig> {
     pub cluster: ClusterId,
     /// The length of the longest lease promise that may still bind this node, or 0.
     pub promise_ms: u64,
-    /// A committed entry that a leader of this cluster has proved, and that this node lacks or contradicts.
+    /// An entry by which a leader of this cluster has shown that their histories conflict. A sole voter then never starts again. Any other
+    /// node installs no snapshot, until it leads or a leader proves to have its committed entries.
     pub contradicted_at: Option<LogId>,
     /// The index at which a majority found that this replica's state differs.
     pub diverged_at: Option<Index>,

@@ -28,6 +28,7 @@ mod register_load;
 mod repair;
 mod replace;
 mod replication;
+mod rolled_back_majority;
 mod runtimes;
 mod snapshot;
 mod storage;

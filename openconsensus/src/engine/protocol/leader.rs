@@ -285,6 +285,7 @@ impl<C: TypeConfig> Engine<C> {
         let (started_at, voters, predecessor) =
             (campaign.started_at, campaign.granted.clone(), campaign.predecessor);
         self.counters.elections_won += 1;
+        self.end_contradiction();
         let term_start = self.log.last().index + 1;
         self.start_log_time();
         let inherited = self.inherit();

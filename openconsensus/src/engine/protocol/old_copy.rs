@@ -50,17 +50,26 @@ impl<C: TypeConfig> Engine<C> {
         if self.counters.elections_won == 0 && !self.log.contradicts_committed(missed) {
             return self.disown_store(leader, missed);
         }
-        self.contradicted_at = Some(missed);
-        self.stop_for_conflict(now, history_conflict(missed));
+        self.stop_for_conflict(now, missed, history_conflict(missed));
     }
 
     /// Stops once the hard state is durable. It has the commit index, so that a restarted node cannot let a leader overwrite those entries.
     #[cold]
-    pub(super) fn stop_for_conflict(&mut self, now: Instant, details: String) {
+    pub(super) fn stop_for_conflict(&mut self, now: Instant, named: LogId, details: String) {
         self.mark_dirty();
         self.step_down(now);
-        self.conflict = Some(details.into());
+        (self.contradicted_at, self.conflict) = (Some(named), Some(details.into()));
         self.writes.stage_hard_state();
+    }
+
+    /// Records that the leader has this node's committed entries after all, such as when its majority has its data back.
+    #[inline]
+    pub(super) fn end_contradiction(&mut self) {
+        if self.contradicted_at.is_some() {
+            self.contradicted_at = None;
+            self.mark_dirty();
+            self.writes.stage_hard_state();
+        }
     }
 
     /// The details of the conflict of histories for which this node stops.

@@ -94,6 +94,7 @@ impl<C: TypeConfig> Engine<C> {
             let result = AppendResult::Conflict { rejected: prev.index, hint };
             return self.send(from, Body::AppendResponse { result });
         }
+        self.end_contradiction();
         if !entries.is_empty() && self.pauses_appends(now) {
             return;
         }
@@ -121,7 +122,7 @@ impl<C: TypeConfig> Engine<C> {
         let Some(named) = named.into_iter().find(|id| self.log.contradicts_committed(*id)) else {
             return false;
         };
-        self.stop_for_conflict(now, contradiction(leader, self.term, named, self.log.committed()));
+        self.stop_for_conflict(now, named, contradiction(leader, self.term, named, self.log.committed()));
         true
     }
 

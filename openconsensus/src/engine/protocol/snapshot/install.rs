@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use crate::engine::{Engine, Reply, RequestId, SnapshotEffect, SnapshotId, WriteId, fingerprint};
+use crate::error::unverifiable_snapshot;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse};
 use crate::types::TypeConfig;
 
@@ -57,6 +58,11 @@ impl<C: TypeConfig> Engine<C> {
             let installed = Some(self.log.committed().min(self.log.stable()));
             let response = InstallSnapshotResponse { term: self.term, installed, received: None };
             return self.reply(request, Reply::InstallFinished(response));
+        }
+        if let Some(named) = self.contradicted_at {
+            // The snapshot hides the entries that differ, and would replace what may be the only copy of acknowledged writes.
+            self.stop_for_conflict(now, named, unverifiable_snapshot(snapshot.leader, named));
+            return self.reply(request, self.install_rejection());
         }
         if self.is_state_suspect() {
             // That state may be the only good one, so only an operator gives it up.
