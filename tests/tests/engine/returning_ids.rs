@@ -84,8 +84,11 @@ fn delayed_responses_of_the_former_member_do_not_count() {
 fn delayed_acknowledgement_does_not_permit_a_promotion() {
     let (mut cluster, [append, _]) = with_delayed_responses(0);
     cluster.deliver(append);
-    cluster.run_but(ELECTION_TIMEOUT_MS, |it| it.to == 3 && matches!(it.body(), Some(Body::Append { .. })));
+    let is_withheld = |it: &Letter| it.to == 3 && matches!(it.body(), Some(Body::Append { .. }));
+    cluster.run_but(ELECTION_TIMEOUT_MS, is_withheld);
     let request = cluster.change(1, MembershipChange::Promote(BTreeSet::from([3])));
+    // The leader first waits for a learner that may be about to catch up.
+    cluster.run_but(10 * ELECTION_TIMEOUT_MS, is_withheld);
     let reply = cluster.reply(request);
     let is_rejected =
         matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::NotCaughtUp { .. })));

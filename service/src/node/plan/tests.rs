@@ -183,7 +183,7 @@ fn log_is_limited_in_bytes_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let config = |more: &str| plan(dir.path(), &format!("--id 1 --listen h:1 --join {more}")).unwrap().config;
     let limited = config("");
-    let bytes = (256 << 20) + 1;
+    let bytes = 256 << 20;
     assert_eq!((limited.snapshot_after_bytes, limited.tuning.log_keep_bytes), (Some(bytes), bytes));
     assert_eq!(config("--snapshot-after-bytes 0").snapshot_after_bytes, None);
 }

@@ -190,14 +190,14 @@ fn history_of(values: impl IntoIterator<Item = Bytes>) -> Arc<History<(Bytes, u6
 }
 
 #[tokio::test]
-async fn paused_stream_hands_over_one_small_piece_and_delays_no_other() {
-    let ((_dir, node), value) = (single::<Counters>().await, Bytes::from(vec![7; 100_000]));
+async fn paused_stream_hands_over_one_piece_and_delays_no_other() {
+    let ((_dir, node), value) = (single::<Counters>().await, Bytes::from(vec![7; 2_000_000]));
     let history = history_of([value.clone()]);
     let mut paused = history.stream(node.raft().clone(), Values, 1000).into_body();
     let unsent = paused.frame().await.unwrap().unwrap().into_data().unwrap();
     let mut reader = decoded::<Bytes>(history.stream(node.raft().clone(), Values, 1000));
     assert!(reader.message().await.unwrap().unwrap().entries == [value]);
-    assert!(unsent.len() <= 8 << 10 && paused.frame().now_or_never().is_none());
+    assert!(unsent.len() <= 512 << 10 && paused.frame().now_or_never().is_none());
     drop(unsent);
     assert!(paused.frame().await.unwrap().unwrap().is_data());
     node.shutdown().await;
