@@ -49,6 +49,8 @@ const DEFAULT: &[Block] = &[
     (&[PreferredReturnsIdle], &[&[ItsApplySlow]]),
     (&[TransferToLagging, StandIn, PreferredReachesLeader, PreferredCrashesEarly, PreferredCrashesLate, RanksReturn],
      &[&[Plain]]),
+    (&[HotGroup, HostReturns, HandOver, DatabaseHangs, WrongAddress, FillDisk, NeededSnapshot], &[&[Plain]]),
+    (&[HandOver], &[&[PeerDiskHung]]),
 ];
 
 #[rustfmt::skip]

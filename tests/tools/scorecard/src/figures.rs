@@ -10,19 +10,19 @@ use clap::ValueEnum;
 pub(crate) enum Figure {
     /// The longest time for which a group had open calls and acknowledged none. The calls are writes, unless a cause says otherwise.
     Gap,
-    /// The 90th percentile of the time that a call took, with its retries.
+    /// The 90th percentile of the time that a call took, with its retries. In an operation for hosts, the 99th.
     Wait,
-    /// Acknowledged calls per second.
+    /// Acknowledged calls per second. If there is a hot group, its writes.
     Throughput,
-    /// Calls that were rejected for good, timed out, or have an unknown outcome.
+    /// Calls that were rejected for good, timed out, or have an unknown outcome. Also the failed transfers of a hand-over.
     Failed,
-    /// Changes of leader.
+    /// Changes of leader. After a hand-over, also those that an even spread would still take.
     Leaders,
     /// Calls of `build_snapshot`.
     Builds,
     /// Calls of `install_snapshot`.
     Snapshots,
-    /// The most entries in one log.
+    /// The most entries in one log. On a disk that can fill, the most KiB in all its logs.
     Log,
     /// The kinds of health fault that were raised on healthy nodes.
     Faults,

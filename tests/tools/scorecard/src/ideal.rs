@@ -1,5 +1,7 @@
 //! The first judge: the most that a cell should cost, from its surroundings and the manual's promises alone.
 
+mod hosts;
+
 use crate::cell::Cell;
 use crate::figures::{Figure, Figures};
 use crate::operation::{
@@ -54,6 +56,9 @@ struct Needs {
 /// The worst acceptable value of each figure.
 pub(crate) fn ideal(cell: &Cell) -> Figures {
     let it = cell.surroundings();
+    if cell.operation.is_for_hosts() {
+        return hosts::ideal(cell.operation, &it);
+    }
     let needs = needs(cell.operation, &it);
     let has_errors = 0 < it.costs.failing_calls_percent + it.costs.lost_responses_percent
         || cell.operation == Operation::FailingCalls;
@@ -158,6 +163,13 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
         Operation::PreferredCrashesEarly | Operation::PreferredCrashesLate => {
             Needs { leader_changes: 2 * tries, leader_losses: tries, ..crash }
         }
+        Operation::HotGroup
+        | Operation::HostReturns
+        | Operation::HandOver
+        | Operation::DatabaseHangs
+        | Operation::WrongAddress
+        | Operation::FillDisk
+        | Operation::NeededSnapshot => unreachable!("{operation:?} has its own ideal"),
     }
 }
 
@@ -184,9 +196,10 @@ fn sickness_needs(it: &Surroundings) -> Needs {
             Needs { leader_losses: 1, outage: SLOWNESS_RECOVERY, ..moves }
         }
         Some((Sickness::SlowDisk | Sickness::SlowApply, _)) => Needs { decision: SLOWNESS_RECOVERY, ..moves },
-        Some((Sickness::HungDisk | Sickness::HungApply | Sickness::LosesEntries, _)) => {
-            Needs { leader_losses: 1, outage: STALL_RECOVERY, ..moves }
-        }
+        Some((
+            Sickness::HungDisk | Sickness::HungApply | Sickness::HungDatabase | Sickness::LosesEntries,
+            _,
+        )) => Needs { leader_losses: 1, outage: STALL_RECOVERY, ..moves },
         Some((Sickness::FailingBuild, _)) => Needs { decision: RETRY, ..moves },
     }
 }

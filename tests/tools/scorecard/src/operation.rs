@@ -1,5 +1,7 @@
 //! The operations, and what each presupposes of its surroundings.
 
+pub(crate) mod hosts;
+
 use clap::ValueEnum;
 
 use crate::surroundings::{KIB, Load, MINUTE, SECOND, Sickness, Surroundings};
@@ -74,6 +76,21 @@ pub(crate) enum Operation {
     RanksReturn,
     /// The preferred voter returns, and the operator at once transfers leadership to a third voter. It ends when the preferred one leads.
     TransferDuringProbation,
+    /// A neighbour's writes fill the link. This and the following are the operations for hosts.
+    HotGroup,
+    /// Host 1 was cut off from its neighbours' other hosts. It ends when their replicas have caught up.
+    HostReturns,
+    /// Host 1 hands the leaderships of its idle groups over. If a host is sick, one group has revealed that.
+    HandOver,
+    /// The database of all states of host 1 hangs. A neighbour reveals that, while the other groups are idle.
+    DatabaseHangs,
+    /// Host 2 is down, and the address that only a neighbour has for host 3 goes silent.
+    WrongAddress,
+    /// The neighbours get writes one after the other, in all twice as much as the disk holds.
+    FillDisk,
+    /// Host 3 returns, and needs a snapshot in each group. Then host 2 crashes, which the neighbours do not use.
+    /// It ends when the other groups have their quorum back.
+    NeededSnapshot,
 }
 
 /// Commands that a follower misses.
@@ -127,8 +144,20 @@ impl Operation {
             Self::RanksReturn => {
                 it = Surroundings { voters: 5, priorities: &[2, 1], watch: 45 * SECOND, ..preferred };
             }
+            Self::HotGroup
+            | Self::HostReturns
+            | Self::HandOver
+            | Self::DatabaseHangs
+            | Self::WrongAddress
+            | Self::FillDisk
+            | Self::NeededSnapshot => it = hosts::surroundings(self),
         }
         it
+    }
+
+    /// Whether it measures what groups suffer from the others on their hosts.
+    pub(crate) fn is_for_hosts(self) -> bool {
+        Self::HotGroup as usize <= self as usize
     }
 
     /// What node 3 has missed when the operation begins.

@@ -1,12 +1,16 @@
 //! Runs cells in virtual time, each on a thread and a runtime of its own.
 
 mod clients;
+mod command;
+mod host_steps;
 mod machines;
 mod meter;
+mod neighbours;
 mod setup;
 mod steps;
 mod stores;
 mod transport;
+mod volume;
 mod world;
 
 use std::sync::OnceLock;
@@ -91,6 +95,7 @@ async fn measure(cell: &Cell) -> Outcome {
     world(|world| world.costs = it.costs);
     if 0 < it.warm_up {
         clients::start();
+        neighbours::start();
     }
 
     sleep(it.warm_up + fastrand::u64(..JITTER)).await;

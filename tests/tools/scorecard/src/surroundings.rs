@@ -1,8 +1,10 @@
 //! The machines, network and load in which an operation runs. All times in this crate are virtual milliseconds.
 
 use clap::ValueEnum;
+use openconsensus::Config;
 
 pub(crate) const KIB: u64 = 1 << 10;
+pub(crate) const MIB: u64 = 1 << 20;
 pub(crate) const SECOND: u64 = 1000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
 /// How long a client waits for a write.
@@ -69,6 +71,7 @@ pub(crate) enum Cause {
     ClosingReader,
     Reads,
     Sessions,
+    PeerDiskHung,
 }
 
 /// The call that the clients time.
@@ -98,6 +101,26 @@ pub(crate) enum Load {
     Excessive,
 }
 
+/// Groups that share hosts with the measured ones, and are not measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Neighbours {
+    pub groups: u64,
+    /// Their voters. The first leads.
+    pub hosts: &'static [u64],
+    pub command_bytes: u64,
+    pub writers: Writers,
+}
+
+/// Who writes to each neighbour while the clients run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Writers {
+    #[default]
+    None,
+    Steady,
+    /// So many that they fill the link.
+    Hot,
+}
+
 /// What is wrong with a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sickness {
@@ -105,6 +128,8 @@ pub(crate) enum Sickness {
     SlowApply,
     HungDisk,
     HungApply,
+    /// Every call of its state machines hangs.
+    HungDatabase,
     FailingBuild,
     /// Its calls fail unless they are as small as a heartbeat.
     LosesEntries,
@@ -123,10 +148,14 @@ pub(crate) enum Sickness {
 pub(crate) struct Costs {
     pub round_trip: u64,
     pub fsync: u64,
+    /// With it, the logs of a machine queue for one disk and its fsyncs.
+    pub disk_bytes_per_ms: Option<u64>,
     /// For each command.
     pub apply: u64,
     /// The calls of a machine share its uplink fairly.
     pub uplink_bytes_per_ms: u64,
+    /// The time for which one call has the uplink, before the others get their turn.
+    pub turn: u64,
     pub build: u64,
     /// A call of `current_snapshot`.
     pub open: u64,
@@ -148,7 +177,7 @@ pub(crate) struct Costs {
 impl Costs {
     /// The costs while a cell is being set up.
     pub(crate) fn negligible() -> Self {
-        Self { round_trip: 2, uplink_bytes_per_ms: 1 << 30, ..Self::default() }
+        Self { round_trip: 2, uplink_bytes_per_ms: 1 << 30, turn: 4, ..Self::default() }
     }
 }
 
@@ -166,11 +195,16 @@ pub(crate) struct Surroundings {
     /// The state has no `make_durable`, so a restart replays the log.
     pub is_in_memory: bool,
     pub has_gauge: bool,
+    /// The size of the disk for the logs of a machine, if it can fill.
+    pub disk_bytes: Option<u64>,
     /// The clients write through a follower.
     pub is_forwarded: bool,
     pub voters: u64,
-    /// With more than one, each machine runs a `Host`.
+    /// The measured groups. With more than one, each machine runs a `Host`.
     pub groups: u64,
+    pub neighbours: Neighbours,
+    /// The minimum.
+    pub election_timeout: u64,
     pub witness: Option<u64>,
     /// A job keeps taking backups from node 1.
     pub has_backups: bool,
@@ -184,12 +218,19 @@ pub(crate) struct Surroundings {
     pub warm_up: u64,
     /// The shortest measurement. It is long if a pause is, or a quicker operation would raise the percentile of the waits.
     pub watch: u64,
+    pub wait_percentile: usize,
 }
 
 impl Default for Surroundings {
     fn default() -> Self {
         Self {
-            costs: Costs { round_trip: 2, fsync: 1, uplink_bytes_per_ms: 125_000, ..Costs::default() },
+            costs: Costs {
+                round_trip: 2,
+                fsync: 1,
+                uplink_bytes_per_ms: 125_000,
+                turn: 4,
+                ..Costs::default()
+            },
             load: Load::Paced { period: 50 },
             call: Call::Write,
             command_bytes: KIB,
@@ -197,9 +238,12 @@ impl Default for Surroundings {
             is_purged: false,
             is_in_memory: false,
             has_gauge: true,
+            disk_bytes: None,
             is_forwarded: false,
             voters: 3,
             groups: 1,
+            neighbours: Neighbours::default(),
+            election_timeout: Config::default().election_timeout_ms,
             witness: None,
             has_backups: false,
             paused: None,
@@ -207,6 +251,7 @@ impl Default for Surroundings {
             sickness: None,
             warm_up: SECOND,
             watch: 3 * SECOND,
+            wait_percentile: 90,
         }
     }
 }
@@ -270,6 +315,7 @@ impl Surroundings {
             // No multiple of the heartbeat interval, so that the reads meet each phase of it.
             Cause::Reads => (self.call, self.load) = (Call::Read, Load::Paced { period: 37 }),
             Cause::Sessions => self.call = Call::SessionWrite,
+            Cause::PeerDiskHung => self.sickness = Some((Sickness::HungDisk, &[3])),
         }
     }
 

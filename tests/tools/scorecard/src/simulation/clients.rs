@@ -2,8 +2,9 @@
 
 use openconsensus::{GroupId, Raft, WriteError};
 
+use super::command::Put;
 use super::machines::{groups, leader, nodes};
-use super::stores::{App, Put};
+use super::stores::App;
 use super::world::{POLL, now, sleep, surroundings, until, within, world};
 use crate::surroundings::{CLIENTS, Call, Load, PATIENCE};
 

@@ -43,8 +43,28 @@ pub(super) fn address(id: u64) -> String {
     surroundings().priority(id).to_string()
 }
 
+/// The measured groups. They come after the neighbours, so a queue in the order of the ids does them no favour.
 pub(super) fn groups() -> RangeInclusive<GroupId> {
-    SOLE_GROUP..=surroundings().groups
+    neighbours().end() + 1..=*all_groups().end()
+}
+
+pub(super) fn neighbours() -> RangeInclusive<GroupId> {
+    SOLE_GROUP..=surroundings().neighbours.groups
+}
+
+pub(super) fn all_groups() -> RangeInclusive<GroupId> {
+    SOLE_GROUP..=neighbours().end() + surroundings().groups
+}
+
+/// The first voters of a group, beginning with the one that leads after the setup.
+pub(super) fn members(group: GroupId) -> Vec<u64> {
+    let it = surroundings();
+    if neighbours().contains(&group) { it.neighbours.hosts.to_vec() } else { Vec::from_iter(1..=it.voters) }
+}
+
+/// The machines that have those voters.
+pub(super) fn first_machines() -> RangeInclusive<u64> {
+    1..=all_groups().flat_map(members).max().unwrap_or(0)
 }
 
 pub(super) fn node(id: u64, group: GroupId) -> anyhow::Result<Raft<App>> {
@@ -83,14 +103,15 @@ pub(super) fn preferred_voter_leads() -> bool {
 pub(super) async fn start(id: u64) -> anyhow::Result<()> {
     let it = surroundings();
     let network = Network::new(Runtime, Transport(id), "scorecard", id, address(id));
+    let config = Config { election_timeout_ms: it.election_timeout, ..Config::default() };
     let nodes = if it.groups == 1 {
         let (log, state) = Disk(id).open(SOLE_GROUP, id).await?;
-        let raft = Raft::start(id, Config::default(), Runtime, network.clone(), log, state).await?;
+        let raft = Raft::start(id, config, Runtime, network.clone(), log, state).await?;
         raft.pause_elections(it.paused == Some(id))?;
         network.attach(&raft);
         Nodes::One(raft)
     } else {
-        let host = Host::start(id, Config::default(), Runtime, network.clone(), Disk(id)).await?;
+        let host = Host::start(id, config, Runtime, network.clone(), Disk(id)).await?;
         network.attach_host(&host);
         Nodes::Many(host)
     };
@@ -123,6 +144,14 @@ pub(super) async fn stop_gracefully(id: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Transfers a host's leaderships, and returns how many transfers have failed.
+pub(super) async fn hand_over(id: u64) -> anyhow::Result<usize> {
+    match machine(id, |machine| machine.process.clone()).map(|process| process.nodes) {
+        Some(Nodes::Many(host)) => Ok(host.hand_over(TRANSFERS_AT_ONCE).await.len()),
+        _ => anyhow::bail!("machine {id} runs no host"),
+    }
+}
+
 /// Waits until each running node with a state has served a linearizable read, and so has applied all that was committed.
 pub(super) async fn until_all_serve() {
     let serves = async |node: Raft<App>| {
@@ -130,5 +159,5 @@ pub(super) async fn until_all_serve() {
             sleep(POLL).await;
         }
     };
-    join_all(groups().flat_map(nodes).filter(|node| !node.is_witness()).map(serves)).await;
+    join_all(all_groups().flat_map(nodes).filter(|node| !node.is_witness()).map(serves)).await;
 }

@@ -8,7 +8,7 @@ use super::machines::{groups, nodes};
 use super::stores::App;
 use super::world::{machine, now, sleep, surroundings, world};
 use crate::figures::{Figure, Outcome};
-use crate::surroundings::SECOND;
+use crate::surroundings::{KIB, SECOND, Writers};
 
 /// The time between two checks of the nodes' health.
 const HEALTH_PERIOD: u64 = 200;
@@ -21,6 +21,8 @@ pub(super) struct Meter {
     pub acknowledged: u64,
     /// Those of the warm-up.
     pub acknowledged_before: u64,
+    /// The writes that a hot group has acknowledged since the measurement began.
+    pub hot_writes: u64,
     pub are_clients_running: bool,
     began: u64,
     outcome: Outcome,
@@ -42,6 +44,16 @@ struct Group {
 impl Meter {
     pub(super) fn count(&mut self, figure: Figure) {
         self.outcome.figures[figure] += 1;
+    }
+
+    pub(super) fn count_noted(&mut self, figure: Figure, note: &str) {
+        self.outcome.notes.insert(note.to_owned());
+        self.count(figure);
+    }
+
+    /// The entries of a log are far fewer than the KiB of a disk that fills, so they do not hide those.
+    pub(super) fn on_disk_used(&mut self, bytes: u64) {
+        self.raise(Figure::Log, bytes.div_ceil(KIB));
     }
 
     pub(super) fn on_append(&mut self, group: GroupId, log: &LogState<App>) {
@@ -71,10 +83,7 @@ impl Meter {
                 group.waiting_since = now();
                 self.acknowledged += 1;
             }
-            Err(name) => {
-                self.outcome.notes.insert(name);
-                self.count(Figure::Failed);
-            }
+            Err(name) => self.count_noted(Figure::Failed, &name),
         }
         self.raise(Figure::Gap, gap);
         self.waits.push(now() - began);
@@ -110,7 +119,9 @@ pub(super) fn begin() -> u64 {
 pub(super) fn end_throughput() {
     world(|world| {
         let meter = &mut world.meter;
-        meter.throughput.get_or_insert(meter.acknowledged * SECOND / (now() - meter.began));
+        let is_hot = world.surroundings.neighbours.writers == Writers::Hot;
+        let calls = if is_hot { meter.hot_writes } else { meter.acknowledged };
+        meter.throughput.get_or_insert(calls * SECOND / (now() - meter.began));
     });
 }
 
@@ -119,7 +130,8 @@ pub(super) fn end(duration: anyhow::Result<u64>, limit: u64) -> Outcome {
     let Meter { mut outcome, throughput, mut waits, faults, .. } =
         world(|world| std::mem::take(&mut world.meter));
     waits.sort_unstable();
-    outcome.figures[Figure::Wait] = waits.get(waits.len() * 9 / 10).copied().unwrap_or(0);
+    outcome.figures[Figure::Wait] =
+        waits.get(waits.len() * surroundings().wait_percentile / 100).copied().unwrap_or(0);
     outcome.figures[Figure::Throughput] = throughput.unwrap_or(0);
     outcome.figures[Figure::Faults] = faults.len() as u64;
     outcome.notes.extend(faults.iter().map(|fault| fault.name().to_owned()));

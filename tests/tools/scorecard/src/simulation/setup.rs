@@ -3,8 +3,13 @@
 use futures::future::{join_all, try_join_all};
 use openconsensus::{Raft, RaftLogStorage, SnapshotMeta};
 
-use super::machines::{address, all_leaders, groups, node, start, stop, stop_gracefully, until_all_serve};
-use super::stores::{Put, State};
+use super::command::Put;
+use super::host_steps;
+use super::machines::{
+    address, all_groups, all_leaders, first_machines, groups, members, node, start, stop, stop_gracefully,
+    until_all_serve,
+};
+use super::stores::State;
 use super::world::{sleep, surroundings, until, world};
 use crate::operation::{Missed, Operation};
 use crate::surroundings::{MINUTE, SECOND};
@@ -13,7 +18,7 @@ use crate::surroundings::{MINUTE, SECOND};
 const ABSENCE_SECONDS: u64 = 30;
 /// How long a preferred voter has been down when it returns. That outlasts its back-off.
 const ABSENCE: u64 = 35 * SECOND;
-/// The time between two attempts to make node 1 the leader.
+/// The time between two attempts to make a group's first member its leader.
 const RETRY: u64 = 100;
 /// An fsync while many groups start on one disk.
 const CROWDED_FSYNC: u64 = 20 * SECOND;
@@ -23,9 +28,10 @@ pub(super) async fn set_up(operation: Operation) -> anyhow::Result<()> {
     if operation == Operation::FallSickAfterSlowStart {
         start_on_slow_disks().await?;
     } else {
-        try_join_all((1..=surroundings().voters).map(start)).await?;
+        try_join_all(first_machines().map(start)).await?;
     }
-    elect_node_1().await?;
+    elect_first_members().await?;
+    host_steps::prepare(operation).await?;
     if let Some(missed) = operation.missed() {
         write_without_node_3(missed).await?;
     }
@@ -46,23 +52,24 @@ pub(super) fn returning_voters(operation: Operation) -> impl DoubleEndedIterator
 /// Leaves the voters stopped, so that the history is in no cache.
 async fn write_history() -> anyhow::Result<()> {
     let it = surroundings();
-    let voters = 1..=it.voters;
-    for id in voters.clone() {
-        groups().for_each(|group| State { id, group }.replica(|_| ()));
+    for id in first_machines() {
+        let own = all_groups().filter(|group| members(*group).contains(&id));
+        own.for_each(|group| State { id, group }.replica(|_| ()));
         start(id).await?;
     }
     let write = async |group| {
-        let first = node(1, group)?;
-        first.initialize(voters.clone().map(|id| (id, address(id))).collect()).await?;
+        let first = node(members(group)[0], group)?;
+        first.initialize(members(group).into_iter().map(|id| (id, address(id))).collect()).await?;
         until(|| first.metrics().latest().leader.is_some()).await;
         first.write_many(vec![Put(it.command_bytes); it.history as usize]).await?;
         anyhow::Ok(())
     };
-    try_join_all(groups().map(write)).await?;
+    try_join_all(all_groups().map(write)).await?;
     until_all_serve().await;
-    join_all(voters.clone().map(stop)).await;
+    join_all(first_machines().map(stop)).await;
     if it.is_purged {
-        try_join_all(voters.flat_map(|id| groups().map(move |group| purge(State { id, group })))).await?;
+        try_join_all((1..=it.voters).flat_map(|id| groups().map(move |group| purge(State { id, group }))))
+            .await?;
     }
     Ok(())
 }
@@ -91,19 +98,21 @@ async fn start_on_slow_disks() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn elect_node_1() -> anyhow::Result<()> {
+async fn elect_first_members() -> anyhow::Result<()> {
     let elect = async |group| {
-        let first = node(1, group)?;
+        let id = members(group)[0];
+        let first = node(id, group)?;
         if first.metrics().latest().leader.is_none() {
             first.campaign()?;
         }
-        while first.metrics().latest().leader != Some(1) && first.transfer_leadership(Some(1)).await.is_err()
+        while first.metrics().latest().leader != Some(id)
+            && first.transfer_leadership(Some(id)).await.is_err()
         {
             sleep(RETRY).await;
         }
         anyhow::Ok(())
     };
-    try_join_all(groups().map(elect)).await?;
+    try_join_all(all_groups().map(elect)).await?;
     until_all_serve().await;
     Ok(())
 }

@@ -16,7 +16,7 @@ use super::machines::{
 use super::setup::returning_voters;
 use super::transport::partition;
 use super::world::{POLL, now, sleep, surroundings, until, within, world};
-use super::{clients, meter};
+use super::{clients, host_steps, meter};
 use crate::figures::Figure;
 use crate::operation::{
     DEAD_TIME, DOWNTIME, FAILING_CALLS, FAILING_CALLS_PERCENT, LONG_DOWNTIME, MAINTENANCE, Operation,
@@ -98,13 +98,7 @@ async fn perform(operation: Operation) -> anyhow::Result<()> {
         }
         Operation::StandIn => return stand_in().await,
         Operation::PreferredReturns | Operation::RanksReturn => return return_preferred(operation).await,
-        Operation::TransferDuringProbation => {
-            start(1).await?;
-            for leader in groups().filter_map(leader) {
-                leader.transfer_leadership(Some(if leader.id() == 2 { 3 } else { 2 })).await?;
-            }
-            until(preferred_voter_leads).await;
-        }
+        Operation::TransferDuringProbation => transfer_during_probation().await?,
         Operation::PreferredReturnsIdle => {
             start(1).await?;
             wait(IDLENESS).await;
@@ -114,13 +108,20 @@ async fn perform(operation: Operation) -> anyhow::Result<()> {
         Operation::PreferredReachesLeader => return return_to_leader_only().await,
         Operation::PreferredCrashesEarly => return keep_crashing(2 * SECOND).await,
         Operation::PreferredCrashesLate => return keep_crashing(6 * SECOND).await,
+        Operation::HotGroup
+        | Operation::HostReturns
+        | Operation::HandOver
+        | Operation::DatabaseHangs
+        | Operation::WrongAddress
+        | Operation::FillDisk
+        | Operation::NeededSnapshot => return host_steps::perform(operation).await,
     }
     until_all_serve().await;
     Ok(())
 }
 
 /// A wait that does not count for the duration.
-async fn wait(time: u64) {
+pub(super) async fn wait(time: u64) {
     world(|world| world.deliberate_waits += time);
     sleep(time).await;
 }
@@ -276,6 +277,15 @@ async fn return_preferred(operation: Operation) -> anyhow::Result<()> {
     if !surroundings().is_sick(1) {
         until(preferred_voter_leads).await;
     }
+    Ok(())
+}
+
+async fn transfer_during_probation() -> anyhow::Result<()> {
+    start(1).await?;
+    for leader in groups().filter_map(leader) {
+        leader.transfer_leadership(Some(if leader.id() == 2 { 3 } else { 2 })).await?;
+    }
+    until(preferred_voter_leads).await;
     Ok(())
 }
 

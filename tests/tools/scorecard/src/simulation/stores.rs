@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
-use futures::{StreamExt, TryStreamExt, future, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, CommandGuard, Entries, FreeSpace, GroupId, Groups, HardState, Index,
     LogId, LogState, OrWitness, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine, SessionRow,
     Sessions, Snapshot, SnapshotMeta, TypeConfig, Witness, WitnessStorage, snapshot_stream,
 };
 use openconsensus_memstore::MemLog;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::command::Put;
+use super::machines::groups;
+use super::volume;
 use super::world::{costs, machine, now, sleep, surroundings, world};
 use crate::figures::Figure;
 use crate::surroundings::{COSTLY_PERIOD, Call, MIGRATION, SICK_PAUSES, SLOW_CALL, Sickness};
 
-const FREE_BYTES: u64 = 500 << 30;
 /// A snapshot's stream has a chunk of this size in each period.
 const CHUNK_BYTES: usize = 64 << 10;
 const CHUNK_PERIOD: u64 = 250;
@@ -38,22 +39,6 @@ impl TypeConfig for App {
 
     fn election_priority(_id: u64, priority: &String) -> u32 {
         priority.parse().expect("an address is a number")
-    }
-}
-
-/// A command of this many bytes, which exist only in its encoding.
-#[derive(Clone, Debug)]
-pub(super) struct Put(pub u64);
-
-impl Serialize for Put {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&vec![0; self.0 as usize])
-    }
-}
-
-impl<'de> Deserialize<'de> for Put {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        <&[u8]>::deserialize(deserializer).map(|bytes| Self(bytes.len() as u64))
     }
 }
 
@@ -103,9 +88,16 @@ pub(super) struct Log {
 }
 
 impl Log {
-    async fn fsync(&self) {
+    async fn write(&self, bytes: u64) {
         suffer(self.id, Sickness::SlowDisk, Sickness::HungDisk).await;
-        sleep(costs().fsync).await;
+        volume::write(self.id, bytes).await;
+    }
+
+    /// Gives the space of these entries back, if the disk can fill.
+    fn free(&self, range: Range<Index>) {
+        if surroundings().disk_bytes.is_some() {
+            volume::account(self.id, 0, self.inner.entries(range).size_bytes());
+        }
     }
 }
 
@@ -121,29 +113,35 @@ impl RaftLogStorage<App> for Log {
     }
 
     async fn save_hard_state(&mut self, state: HardState<App>) -> io::Result<()> {
-        self.fsync().await;
+        self.write(0).await;
         self.inner.save_hard_state(state).await
     }
 
     async fn append(&mut self, entries: Entries<App>, commit: Index) -> io::Result<()> {
-        self.fsync().await;
+        let bytes = entries.size_bytes();
+        self.write(bytes).await;
         self.inner.append(entries, commit).await?;
-        world(|world| world.meter.on_append(self.group, &self.inner.state()));
+        volume::account(self.id, bytes, 0);
+        if groups().contains(&self.group) {
+            world(|world| world.meter.on_append(self.group, &self.inner.state()));
+        }
         Ok(())
     }
 
     async fn truncate(&mut self, from: Index) -> io::Result<()> {
-        self.fsync().await;
+        self.write(0).await;
+        self.free(from..self.inner.state().last.index + 1);
         self.inner.truncate(from).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.fsync().await;
+        self.write(0).await;
+        self.free(self.inner.state().purged.index + 1..upto.index + 1);
         self.inner.purge(upto).await
     }
 
     fn free_space(&self) -> Option<FreeSpace> {
-        surroundings().has_gauge.then(|| FreeSpace::new(FREE_BYTES))
+        surroundings().has_gauge.then(|| volume::gauge(self.id))
     }
 
     fn command_guard(&self) -> Option<CommandGuard<App>> {
@@ -189,15 +187,30 @@ impl State {
     pub(super) fn replica<T>(self, access: impl FnOnce(&mut Replica) -> T) -> T {
         machine(self.id, |machine| access(machine.replicas.entry(self.group).or_default()))
     }
+
+    fn count(self, figure: Figure) {
+        if groups().contains(&self.group) {
+            world(|world| world.meter.count(figure));
+        }
+    }
+
+    /// Never returns on a machine whose database hangs.
+    async fn reach_database(self) {
+        if machine(self.id, |machine| machine.sickness) == Some(Sickness::HungDatabase) {
+            future::pending::<()>().await;
+        }
+    }
 }
 
 impl RaftStateMachine<App> for State {
     async fn applied_state(&mut self) -> io::Result<AppliedState<App>> {
+        self.reach_database().await;
         Ok(self.replica(|replica| replica.state.clone()))
     }
 
     async fn apply(&mut self, batch: ApplyBatch<App>) -> io::Result<Vec<()>> {
         let commands = batch.commands().count();
+        self.reach_database().await;
         suffer(self.id, Sickness::SlowApply, Sickness::HungApply).await;
         if machine(self.id, |machine| machine.sickness.take_if(|it| *it == Sickness::Migrating)).is_some() {
             sleep(MIGRATION - (self.id - 1) * MIGRATION / 20).await;
@@ -221,8 +234,9 @@ impl RaftStateMachine<App> for State {
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<App>>> {
         let (this, meta) = (*self, self.replica(|replica| SnapshotMeta::of(&replica.state, None)));
-        world(|world| world.meter.count(Figure::Builds));
+        self.count(Figure::Builds);
         Box::pin(async move {
+            this.reach_database().await;
             if machine(this.id, |machine| machine.sickness) == Some(Sickness::FailingBuild) {
                 return Err(io::Error::other("the build has failed"));
             }
@@ -236,15 +250,17 @@ impl RaftStateMachine<App> for State {
     }
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
-        if surroundings().is_in_memory { None } else { Some(Box::pin(future::ok(()))) }
+        if surroundings().is_in_memory { None } else { Some(Box::pin(self.reach_database().map(Ok))) }
     }
 
     async fn remove_snapshot(&mut self) -> io::Result<()> {
+        self.reach_database().await;
         self.replica(|replica| replica.snapshot = None);
         Ok(())
     }
 
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<App>>> {
+        self.reach_database().await;
         let Some(meta) = self.replica(|replica| replica.snapshot.clone()) else { return Ok(None) };
         sleep(costs().open).await;
         let chunks = stream::iter(0..costs().stream / CHUNK_PERIOD).then(async |_| {
@@ -255,7 +271,8 @@ impl RaftStateMachine<App> for State {
     }
 
     async fn install_snapshot(&mut self, Snapshot { meta, mut data }: Snapshot<App>) -> io::Result<()> {
-        world(|world| world.meter.count(Figure::Snapshots));
+        self.count(Figure::Snapshots);
+        self.reach_database().await;
         while data.try_next().await?.is_some() {}
         sleep(costs().stream).await;
         self.replica(|replica| (replica.state, replica.snapshot) = (meta.applied_state(), Some(meta)));
@@ -263,6 +280,7 @@ impl RaftStateMachine<App> for State {
     }
 
     async fn sessions(&mut self) -> io::Result<Option<Sessions<App>>> {
+        self.reach_database().await;
         let rows = self.replica(|replica| replica.sessions.clone());
         let load =
             || Sessions::load::<PostcardCodec>(rows.into_iter().map(|(key, value)| Ok((key, value.into()))));

@@ -4,23 +4,26 @@ use std::io;
 
 use openconsensus::ByteTransport;
 
+use super::command::wire_bytes;
 use super::machines::Network;
 use super::stores::App;
-use super::world::{costs, machine, now, sleep, world};
+use super::world::{US_PER_MS, costs, machine, now, sleep, world};
 use crate::surroundings::{CONGESTED_BYTES_PER_MS, KIB, Sickness};
 
-/// The time for which one call has the uplink, before the others get their turn.
-const TURN: u64 = 4;
-const US_PER_MS: u64 = 1000;
+/// Another address of any machine with priority 0. Calls to it hang once it has gone silent.
+pub(super) const SECOND_ADDRESS: &str = "00";
 
 /// The transport of the machine with this id.
 pub(super) struct Transport(pub u64);
 
 impl ByteTransport<App> for Transport {
-    async fn call(&self, to: u64, _priority: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        let (from, bytes) = (self.0, request.len() as u64);
+    async fn call(&self, to: u64, address: &String, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let (from, bytes) = (self.0, wire_bytes(&request));
         // A stopped process sends nothing more.
         server(from)?;
+        if address == SECOND_ADDRESS && world(|world| world.is_second_address_silent) {
+            return std::future::pending().await;
+        }
         carry(from, to, if server(to).is_ok() { bytes } else { 0 }).await;
         let loses_entries = machine(from, |machine| machine.sickness) == Some(Sickness::LosesEntries);
         let is_rejected = loses_entries && KIB <= bytes
@@ -32,7 +35,7 @@ impl ByteTransport<App> for Transport {
             Ok(server) => server.handle(request).await,
             Err(error) => Err(error),
         };
-        carry(to, from, response.as_ref().map_or(0, |response| response.len() as u64)).await;
+        carry(to, from, response.as_ref().map_or(0, |response| wire_bytes(response))).await;
         if fastrand::u64(..100) < costs().lost_responses_percent {
             world(|world| world.has_failed_calls = true);
             return Err(io::ErrorKind::ConnectionReset.into());
@@ -59,8 +62,9 @@ fn server(id: u64) -> io::Result<Network> {
 async fn carry(from: u64, to: u64, bytes: u64) {
     let is_congested = machine(from, |machine| machine.sickness) == Some(Sickness::CongestedUplink);
     let rate = if is_congested { CONGESTED_BYTES_PER_MS } else { costs().uplink_bytes_per_ms };
-    for sent in (0..bytes).step_by((TURN * rate) as usize) {
-        let time_us = US_PER_MS * (bytes - sent).min(TURN * rate) / rate;
+    let turn_bytes = costs().turn * rate;
+    for sent in (0..bytes).step_by(turn_bytes as usize) {
+        let time_us = US_PER_MS * (bytes - sent).min(turn_bytes) / rate;
         let end_us = machine(from, |machine| {
             machine.uplink_free_at_us = machine.uplink_free_at_us.max(US_PER_MS * now()) + time_us;
             machine.uplink_free_at_us

@@ -10,10 +10,12 @@ use tokio::time::Instant;
 use super::machines::Process;
 use super::meter::Meter;
 use super::stores::Replica;
+use super::volume::Volume;
 use crate::surroundings::{Costs, Sickness, Surroundings};
 
 /// The time between two checks of a condition.
 pub(super) const POLL: u64 = 10;
+pub(super) const US_PER_MS: u64 = 1000;
 
 thread_local! {
     static WORLD: RefCell<World> = RefCell::default();
@@ -30,6 +32,7 @@ pub(super) struct World {
     pub partitions: BTreeMap<(u64, u64), u64>,
     /// Whether a proxy has rejected a call.
     pub has_failed_calls: bool,
+    pub is_second_address_silent: bool,
     /// The time that the operation has spent, or is spending, on waits that do not count for its duration.
     pub deliberate_waits: u64,
     pub meter: Meter,
@@ -44,6 +47,7 @@ pub(super) struct Machine {
     /// When its last downtime or partition ended, or will end.
     pub back_at: u64,
     pub uplink_free_at_us: u64,
+    pub volume: Volume,
 }
 
 impl World {
