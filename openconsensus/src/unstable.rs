@@ -17,6 +17,7 @@ pub use crate::driver::Detector;
 pub use crate::engine::fingerprint::{Fingerprint, Fingerprinted};
 pub use crate::error::panic_message;
 pub use crate::monitoring::retype::Retype;
+pub use crate::transport::fair_queue::FairQueue;
 pub use crate::types::MembershipFields;
 pub use crate::wire::byte_form::batch::{BatchReader, BatchWriter, RawMessage};
 

@@ -1,13 +1,10 @@
 //! The outbound queue of one lane to one peer, bounded in messages and in bytes.
 
-use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use openconsensus::unstable::FairQueue;
 use openconsensus::{Message, TypeConfig};
-
-/// An empty queue keeps the capacity for this many messages, so that a burst does not pin memory.
-const KEPT_MESSAGES_MAX: usize = 1024;
 
 /// Which message a full queue drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,8 +12,8 @@ pub(crate) enum WhenFull {
     /// For votes, heartbeats and responses. Each reports current state, so a newer one is more useful than an older
     /// one.
     DropOldest,
-    /// For appends. The follower rejects an append that follows a gap, so the queue keeps its contiguous prefix. The
-    /// leader retransmits the dropped suffix.
+    /// For appends. The follower rejects an append that follows a gap, so the queue keeps each group's contiguous prefix. The
+    /// leader retransmits the dropped suffix. A group with a larger backlog makes room for the others.
     DropNewest,
 }
 
@@ -32,8 +29,7 @@ pub(crate) struct Queue<C: TypeConfig> {
 
 #[derive(Debug)]
 struct State<C: TypeConfig> {
-    messages: VecDeque<(Message<C>, u64)>,
-    bytes: u64,
+    messages: FairQueue<C>,
     dropped: u64,
     /// The number of the only call that may take messages.
     call: u64,
@@ -42,7 +38,7 @@ struct State<C: TypeConfig> {
 
 impl<C: TypeConfig> Queue<C> {
     pub(crate) fn new(messages_max: u64, bytes_max: u64, when_full: WhenFull) -> Self {
-        let state = State { messages: VecDeque::new(), bytes: 0, dropped: 0, call: 0, waker: None };
+        let state = State { messages: FairQueue::default(), dropped: 0, call: 0, waker: None };
         Self { messages_max, bytes_max, when_full, state: Mutex::new(state) }
     }
 
@@ -50,10 +46,8 @@ impl<C: TypeConfig> Queue<C> {
     pub(crate) fn push(&self, messages: impl IntoIterator<Item = Message<C>>) {
         let mut state = self.state();
         for message in messages {
-            let bytes = message.size_bytes();
-            if self.make_space(&mut state, bytes) {
-                state.messages.push_back((message, bytes));
-                state.bytes += bytes;
+            if self.make_space(&mut state, &message) {
+                state.messages.push(message);
             } else {
                 state.dropped += 1;
             }
@@ -64,18 +58,25 @@ impl<C: TypeConfig> Queue<C> {
         }
     }
 
-    /// Returns whether a message of `bytes` fits, after evicting older messages under `DropOldest`. An empty queue
-    /// accepts any message.
-    fn make_space(&self, state: &mut State<C>, bytes: u64) -> bool {
+    /// Returns whether `message` fits, after evicting others according to `when_full`. An empty queue accepts any message.
+    fn make_space(&self, state: &mut State<C>, message: &Message<C>) -> bool {
+        let bytes = message.size_bytes();
         let fits = |state: &State<C>| {
             let has_slot = (state.messages.len() as u64) < self.messages_max;
-            state.messages.is_empty() || has_slot && state.bytes.saturating_add(bytes) <= self.bytes_max
+            state.messages.is_empty()
+                || has_slot && state.messages.bytes().saturating_add(bytes) <= self.bytes_max
         };
-        while self.when_full == WhenFull::DropOldest && !fits(state) {
-            state.pop();
+        while !fits(state) {
+            let has_evicted = match self.when_full {
+                WhenFull::DropOldest => state.messages.pop().is_some(),
+                WhenFull::DropNewest => state.messages.drop_for(message),
+            };
+            if !has_evicted {
+                return false;
+            }
             state.dropped += 1;
         }
-        fits(state)
+        true
     }
 
     /// Makes a new call the only consumer, and returns its number.
@@ -106,22 +107,11 @@ impl<C: TypeConfig> Queue<C> {
         if state.call != call {
             return Poll::Ready(None);
         }
-        let Some(&(_, first)) = state.messages.front() else {
+        if state.messages.is_empty() {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
-        };
-        let (mut count, mut bytes) = (1, first);
-        while let Some((_, next)) = state.messages.get(count)
-            && bytes.saturating_add(*next) <= bytes_max
-        {
-            (count, bytes) = (count + 1, bytes + next);
         }
-        state.bytes -= bytes;
-        let taken = state.messages.drain(..count).map(|(message, _)| message).collect();
-        if state.messages.is_empty() {
-            state.messages.shrink_to(KEPT_MESSAGES_MAX);
-        }
-        Poll::Ready(Some(taken))
+        Poll::Ready(Some(state.messages.take(bytes_max)))
     }
 
     /// Resolves when the queue is not empty.
@@ -141,14 +131,13 @@ impl<C: TypeConfig> Queue<C> {
     pub(crate) fn clear(&self) {
         let mut state = self.state();
         state.dropped += state.messages.len() as u64;
-        state.messages.clear();
-        state.bytes = 0;
+        state.messages = FairQueue::default();
     }
 
     /// The queued messages, the queued bytes, and the messages dropped so far.
     pub(crate) fn counts(&self) -> (u64, u64, u64) {
         let state = self.state();
-        (state.messages.len() as u64, state.bytes, state.dropped)
+        (state.messages.len() as u64, state.messages.bytes(), state.dropped)
     }
 
     /// Counts messages that were dequeued but could not be sent.
@@ -163,12 +152,6 @@ impl<C: TypeConfig> Queue<C> {
 }
 
 impl<C: TypeConfig> State<C> {
-    fn pop(&mut self) -> Option<(Message<C>, u64)> {
-        let (message, bytes) = self.messages.pop_front()?;
-        self.bytes -= bytes;
-        Some((message, bytes))
-    }
-
     fn take_waker_if_filled(&mut self) -> Option<Waker> {
         if self.messages.is_empty() { None } else { self.waker.take() }
     }

@@ -179,7 +179,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
 
     /// As [`attach`](Self::attach), for a host.
     pub fn attach_host(&self, host: &Host<C>) {
-        self.inner.lanes.attach(Arc::new(host.downgrade()), host.binding());
+        self.inner.lanes.attach_host(host);
     }
 
     /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on

@@ -7,6 +7,7 @@ mod delivery;
 mod lane;
 pub(crate) mod lanes;
 mod late;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod timeout;
@@ -190,7 +191,7 @@ where
 
     /// As [`attach`](Self::attach), for the host that this network was given to.
     pub fn attach_host(&self, host: &Host<C>) {
-        self.inner.lanes.attach(Arc::new(host.downgrade()), host.binding());
+        self.inner.lanes.attach_host(host);
     }
 
     /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on

@@ -1,6 +1,9 @@
 //! `Contacts`: the addresses that a network has called, so that it can tell its transport when one is no longer needed.
 //!
 //! Disuse covers what a membership would not show: failed additions, return addresses, and the other groups of a host.
+//!
+//! The groups of a host may name one peer host by different values, which may share a connection. So a host keeps an address at which
+//! no call has failed for as long as it calls that peer at any.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -28,6 +31,7 @@ struct State<C: TypeConfig> {
     peers: BTreeMap<C::NodeId, Vec<Contact<C>>>,
     /// Dropping it ends the task that sweeps. There is one while there are peers.
     sweeper: Option<oneshot::Sender<()>>,
+    serves_host: bool,
 }
 
 struct Contact<C: TypeConfig> {
@@ -36,6 +40,8 @@ struct Contact<C: TypeConfig> {
     calls: Arc<()>,
     /// Whether it was used during or since the last sweep.
     is_used: bool,
+    /// Whether its latest call has failed.
+    has_failed: bool,
 }
 
 impl<C: TypeConfig> Contacts<C> {
@@ -43,8 +49,18 @@ impl<C: TypeConfig> Contacts<C> {
         Arc::new(Self {
             executor,
             carrier,
-            state: Mutex::new(State { peers: BTreeMap::new(), sweeper: None }),
+            state: Mutex::new(State { peers: BTreeMap::new(), sweeper: None, serves_host: false }),
         })
+    }
+
+    pub(super) fn serve_host(&self) {
+        lock(&self.state).serves_host = true;
+    }
+
+    pub(super) fn note_failure(&self, peer: C::NodeId, node: &C::Node) {
+        let mut state = lock(&self.state);
+        let contacts = state.peers.get_mut(&peer).into_iter().flatten();
+        contacts.filter(|contact| contact.node == *node).for_each(|contact| contact.has_failed = true);
     }
 
     /// Keeps the address in use until `call` has ended.
@@ -65,11 +81,11 @@ impl<C: TypeConfig> Contacts<C> {
         let mut state = lock(&self.state);
         let contacts = state.peers.entry(peer).or_default();
         if let Some(contact) = contacts.iter_mut().find(|contact| contact.node == *node) {
-            contact.is_used = true;
+            (contact.is_used, contact.has_failed) = (true, false);
             return contact.calls.clone();
         }
         let calls = Arc::new(());
-        contacts.push(Contact { node: node.clone(), calls: calls.clone(), is_used: true });
+        contacts.push(Contact { node: node.clone(), calls: calls.clone(), is_used: true, has_failed: false });
         if state.sweeper.is_none() {
             let (sweeper, ended) = oneshot::channel();
             state.sweeper = Some(sweeper);
@@ -93,10 +109,13 @@ impl<C: TypeConfig> Contacts<C> {
 
     fn sweep(&self) {
         let (mut state, mut unused) = (lock(&self.state), Vec::new());
-        let is_unused = |contact: &mut Contact<C>| {
-            !std::mem::replace(&mut contact.is_used, 1 < Arc::strong_count(&contact.calls))
-        };
+        let serves_host = state.serves_host;
         state.peers.retain(|peer, contacts| {
+            let keeps_working = serves_host && contacts.iter().any(|contact| contact.is_used);
+            let is_unused = |contact: &mut Contact<C>| {
+                let was_used = std::mem::replace(&mut contact.is_used, 1 < Arc::strong_count(&contact.calls));
+                !was_used && (contact.has_failed || !keeps_working)
+            };
             unused.extend(contacts.extract_if(.., is_unused).map(|contact| (*peer, contact.node)));
             !contacts.is_empty()
         });

@@ -17,7 +17,7 @@ use crate::types::TypeConfig;
 
 use super::RequestNetworkLimits;
 use super::call::Call;
-use super::lane::{Kind, Lane};
+use super::lane::{Key, Kind, Lane};
 use super::lanes::{Batch, Capacity, Position, Progress, Shared};
 use super::late::LateCalls;
 use super::timeout::Timeout;
@@ -42,8 +42,7 @@ const CONNECT_MAX: Duration = Duration::from_millis(1500);
 
 pub(super) struct Delivery<C: TypeConfig> {
     shared: Arc<Shared<C>>,
-    peer: C::NodeId,
-    kind: Kind,
+    key: Key<C::NodeId>,
     capacity: Capacity,
     id: u64,
     next_number: u64,
@@ -72,10 +71,9 @@ enum Event<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Delivery<C> {
-    pub(super) fn new(shared: Arc<Shared<C>>, peer: C::NodeId, kind: Kind) -> Self {
+    pub(super) fn new(shared: Arc<Shared<C>>, key: Key<C::NodeId>) -> Self {
         Self {
-            peer,
-            kind,
+            key,
             capacity: shared.carrier.capacity(),
             // 32 bits keep each call small, and are enough for the few lanes between two nodes.
             id: (shared.executor.random_bits() as u32).into(),
@@ -83,7 +81,7 @@ impl<C: TypeConfig> Delivery<C> {
             calls: VecDeque::new(),
             late: LateCalls::default(),
             progress: Arc::new(Mutex::new(Progress { at: shared.executor.now(), next_number: 0 })),
-            timeout: Timeout::new(kind),
+            timeout: Timeout::new(key.kind),
             window: Window::new(),
             failures: 0,
             oversized: (0, 0),
@@ -148,13 +146,13 @@ impl<C: TypeConfig> Delivery<C> {
         if let Some(result) = self.calls.front_mut().and_then(Call::take_result) {
             return Some(Event::Returned(result));
         }
-        let mut lanes = lock(&self.shared.lanes);
+        let lanes = &mut lock(&self.shared.routes).lanes;
         // Small calls wait for no disk, so they show the distance best.
-        let round_trip = [Kind::Small, self.kind]
+        let round_trip = [Kind::Small, self.key.kind]
             .iter()
-            .filter_map(|kind| lanes.get(&(self.peer, *kind))?.round_trip)
+            .filter_map(|kind| lanes.get(&Key { kind: *kind, ..self.key })?.round_trip)
             .min();
-        let Some(lane) = lanes.get_mut(&(self.peer, self.kind)) else { return Some(Event::Closed) };
+        let Some(lane) = lanes.get_mut(&self.key) else { return Some(Event::Closed) };
         lane.task = Some(cx.waker().clone());
         if let Some(at) = lane.outage_end.take() {
             return Some(Event::OutageEnded(at));
@@ -169,7 +167,7 @@ impl<C: TypeConfig> Delivery<C> {
     fn take(&self, lane: &mut Lane<C>, round_trip: Option<Duration>) -> Option<Vec<Message<C>>> {
         let (next, window) = (lane.next_bytes()?, self.window.bytes());
         let free = window.min(self.shared.limits.request_bytes_max).saturating_sub(self.bytes_in_flight());
-        let should_grow = self.kind == Kind::Bulk
+        let should_grow = self.key.kind == Kind::Bulk
             && lane.bytes() < FULL_BATCH_BYTES.min(self.capacity.batch_bytes_max)
             && round_trip.is_some_and(|time| time < CALL_INTERVAL * (self.calls.len() as u32 + 1));
         let may_begin = if self.calls.is_empty() {
@@ -196,9 +194,15 @@ impl<C: TypeConfig> Delivery<C> {
             Position { lane: self.id, number: self.next_number, preceding: self.calls.len() as u64 };
         self.next_number += 1;
         let (receiver, progress) = (self.shared.receiver(), self.progress.clone());
-        let batch = Batch { peer: self.peer, node: node.clone(), position, messages, receiver, progress };
-        let carried = self.shared.contacts.during(self.peer, &node, self.shared.carrier.clone().carry(batch));
-        self.calls.push_back(Call::new(now, node, bytes, Contained::begin(self.peer, || Box::pin(carried))));
+        let batch = Batch { peer: self.key.peer, node: node.clone(), position, messages, receiver, progress };
+        let carried =
+            self.shared.contacts.during(self.key.peer, &node, self.shared.carrier.clone().carry(batch));
+        self.calls.push_back(Call::new(
+            now,
+            node,
+            bytes,
+            Contained::begin(self.key.peer, || Box::pin(carried)),
+        ));
         let load_bytes = self.bytes_in_flight();
         self.calls.iter_mut().for_each(|call| call.load_bytes = call.load_bytes.max(load_bytes));
     }
@@ -215,15 +219,15 @@ impl<C: TypeConfig> Delivery<C> {
         self.late.on_return(true);
         self.shared.on_return(now, None);
         // Batches of small messages differ in size only by chance.
-        let bytes = if self.kind == Kind::Bulk { call.bytes } else { call.bytes.max(BYTES_MIN) };
+        let bytes = if self.key.kind == Kind::Bulk { call.bytes } else { call.bytes.max(BYTES_MIN) };
         self.window.on_response(bytes, call.load_bytes, call.elapsed, self.request_timeout());
         if (1..=call.bytes).contains(&self.oversized.0) {
             self.oversized = (0, 0);
             self.update_lane(|lane| lane.oversized = None);
         }
         // Bulk data also fails for its size.
-        if 0 < std::mem::take(&mut self.failures) && self.kind != Kind::Bulk {
-            self.shared.end_outage(self.peer, now);
+        if 0 < std::mem::take(&mut self.failures) && self.key.kind != Kind::Bulk {
+            self.shared.end_outage(self.key, now);
         }
     }
 
@@ -234,7 +238,7 @@ impl<C: TypeConfig> Delivery<C> {
         self.calls.clear();
         self.late.on_return(false);
         // A report makes the leader send its entries again, which it must if they were in this lane.
-        if !is_stray || self.kind == Kind::Bulk {
+        if !is_stray || self.key.kind == Kind::Bulk {
             self.report();
         }
         if !is_stray {
@@ -270,13 +274,13 @@ impl<C: TypeConfig> Delivery<C> {
         let scheduled = self.late.on_timeout(began);
         let connect_max =
             self.shared.connect_time.get().map_or(CONNECT_MAX, |time| CONNECT_MAX.min(2 * *time));
-        let before = match self.kind {
+        let before = match self.key.kind {
             // Its timeouts double, which leaves the time to connect.
             Kind::Bulk => (1 < self.failures).then_some(began),
             Kind::Small | Kind::Response => scheduled,
         };
         if let Some((before, spared_from)) = before.zip(now.checked_sub(connect_max)) {
-            self.shared.cancel_late_calls(self.peer, self.kind, before.min(spared_from));
+            self.shared.cancel_late_calls(self.key, before.min(spared_from));
         }
         // A transport that gets one call at a time often has one connection under a mutex. Waiting for a second
         // timeout would cause an election.
@@ -287,7 +291,7 @@ impl<C: TypeConfig> Delivery<C> {
 
     /// Notes that the oldest call has failed or is late, perhaps because of `suspect_bytes`. Returns whether that is stray.
     fn note_failure(&mut self, now: Instant, error: NetworkError, suspect_bytes: u64) -> bool {
-        let (peer, &Call { bytes, load_bytes, .. }) = (self.peer, &self.calls[0]);
+        let (peer, &Call { bytes, load_bytes, .. }) = (self.key.peer, &self.calls[0]);
         if self.failures == 0 {
             tracing::info!(name: "raft.network.failed", %peer, %error, "peer not reached");
             if self.window.bytes() < bytes {
@@ -295,6 +299,7 @@ impl<C: TypeConfig> Delivery<C> {
             }
         }
         self.update_lane(|lane| lane.failure = Some((now, error)));
+        self.shared.contacts.note_failure(peer, &self.calls[0].node);
         self.window.on_failure(suspect_bytes, load_bytes)
     }
 
@@ -306,7 +311,7 @@ impl<C: TypeConfig> Delivery<C> {
              transport's size limit or request_timeout_ms, or lower a ByteTransport's call_bytes_max"
         );
         if self.oversized.1 == OVERSIZED_FAILURES {
-            tracing::warn!(name: "raft.network.oversized", peer = %self.peer, bytes, "{reason}");
+            tracing::warn!(name: "raft.network.oversized", peer = %self.key.peer, bytes, "{reason}");
         }
         if OVERSIZED_FAILURES <= self.oversized.1 {
             let error = NetworkError::Aborted(AnyError::error(reason));
@@ -316,12 +321,15 @@ impl<C: TypeConfig> Delivery<C> {
 
     fn report(&self) {
         // A report would cause more copies for the return address, and so keep a healthy member unreachable for good.
-        if self.kind == Kind::Response && self.shared.better_address(self.peer).is_some() {
+        if self.key.kind == Kind::Response && self.shared.better_address(self.key.peer).is_some() {
             return;
         }
         if let Some(receiver) = self.shared.receiver() {
             self.update_lane(Lane::discard_appends);
-            let _ = contain(self.peer, || receiver.report_unreachable(self.peer));
+            // A report would also slow down the groups that use the working address.
+            if !lock(&self.shared.routes).has_wrong_address(self.key, self.shared.executor.now()) {
+                let _ = contain(self.key.peer, || receiver.report_unreachable(self.key.peer));
+            }
         }
     }
 
@@ -343,13 +351,13 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn update_lane(&self, update: impl FnOnce(&mut Lane<C>)) {
-        if let Some(lane) = lock(&self.shared.lanes).get_mut(&(self.peer, self.kind)) {
+        if let Some(lane) = lock(&self.shared.routes).lanes.get_mut(&self.key) {
             update(lane);
         }
     }
 
     fn remove_if_empty(&self) -> bool {
-        let (mut lanes, key) = (lock(&self.shared.lanes), (self.peer, self.kind));
+        let (lanes, key) = (&mut lock(&self.shared.routes).lanes, self.key);
         lanes.get(&key).is_some_and(|lane| lane.next_bytes().is_none()) && lanes.remove(&key).is_some()
     }
 }

@@ -1,11 +1,11 @@
 //! `Lane`: a queue of one class of messages to one peer.
 
-use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::message::{Body, Message};
 use crate::network::NetworkError;
+use crate::transport::fair_queue::FairQueue;
 use crate::types::TypeConfig;
 
 /// A response raises the estimate of the round trip by at most `estimate / RISE_DIVISOR + RISE_MIN`.
@@ -28,10 +28,17 @@ impl Kind {
     pub(super) const ALL: [Self; 3] = [Self::Small, Self::Bulk, Self::Response];
 }
 
-/// Invariant: `bytes` is the size of `queued`.
+/// The name of a lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key<I> {
+    pub(super) peer: I,
+    /// Numbers the addresses by which the groups of a host name the peer. The lane of responses has route 0.
+    pub(super) route: u8,
+    pub(super) kind: Kind,
+}
+
 pub(super) struct Lane<C: TypeConfig> {
-    queued: VecDeque<Message<C>>,
-    bytes: u64,
+    queued: FairQueue<C>,
     /// The peer's address in the latest `push`.
     pub(super) node: C::Node,
     /// When and why the latest call failed, if it did.
@@ -52,8 +59,7 @@ pub(super) struct Lane<C: TypeConfig> {
 impl<C: TypeConfig> Lane<C> {
     pub(super) fn new(node: C::Node) -> Self {
         Self {
-            queued: VecDeque::new(),
-            bytes: 0,
+            queued: FairQueue::default(),
             node,
             failure: None,
             oversized: None,
@@ -73,9 +79,10 @@ impl<C: TypeConfig> Lane<C> {
         }
         for message in messages {
             let bytes = message.size_bytes();
-            if self.queued.is_empty() || self.bytes + bytes <= bytes_max {
-                self.bytes += bytes;
-                self.queued.push_back(message);
+            let fits = |queued: &FairQueue<C>| queued.is_empty() || queued.bytes() + bytes <= bytes_max;
+            while !fits(&self.queued) && self.queued.drop_for(&message) {}
+            if fits(&self.queued) {
+                self.queued.push(message);
             }
         }
     }
@@ -90,49 +97,44 @@ impl<C: TypeConfig> Lane<C> {
         self.round_trip = Some(elapsed.min(raised));
     }
 
+    /// Whether its latest call has succeeded, and did so after `since`.
+    pub(super) fn works_since(&self, since: Option<Instant>) -> bool {
+        self.failure.is_none() && since < self.reached
+    }
+
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.queued.bytes()
     }
 
     /// The size of the first message.
     pub(super) fn next_bytes(&self) -> Option<u64> {
-        self.queued.front().map(Message::size_bytes)
+        self.queued.next_bytes()
     }
 
     /// Takes the messages that fit into `bytes_max`, and at least one.
     pub(super) fn take(&mut self, bytes_max: u64) -> Vec<Message<C>> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        while let Some(next) = self.next_bytes()
-            && (messages.is_empty() || bytes + next <= bytes_max)
-        {
-            bytes += next;
-            messages.extend(self.queued.pop_front());
-        }
-        self.bytes -= bytes;
-        messages
+        self.queued.take(bytes_max)
     }
 
     /// If the first message is an append, splits off the entries that fit into `bytes_max`, and at least one.
     /// The leader could have sent the same two appends.
     pub(super) fn split_next(&mut self, bytes_max: u64) {
-        let Some(next) = self.queued.front_mut() else { return };
-        let Body::Append { prev, entries, commit } = &mut next.body else { return };
-        let prefix = entries.limit_bytes(bytes_max.saturating_sub(Message::<C>::OVERHEAD_BYTES));
-        let Some(last) = prefix.last().filter(|_| prefix.len() < entries.len()) else { return };
-        *entries = entries.slice(last.index + 1..entries.range().end);
-        let body = Body::Append { prev: std::mem::replace(prev, last), entries: prefix, commit: *commit };
-        let first = Message { body, ..*next };
-        self.queued.push_front(first);
-        self.recount();
+        let Some(mut next) = self.queued.pop() else { return };
+        let first = split_off(&mut next, bytes_max);
+        [next].into_iter().chain(first).for_each(|message| self.queued.push_front(message));
     }
 
     /// Drops the appends. The leader sends their entries again.
     pub(super) fn discard_appends(&mut self) {
         self.queued.retain(|message| !matches!(message.body, Body::Append { .. }));
-        self.recount();
     }
+}
 
-    fn recount(&mut self) {
-        self.bytes = self.queued.iter().map(Message::size_bytes).sum();
-    }
+fn split_off<C: TypeConfig>(message: &mut Message<C>, bytes_max: u64) -> Option<Message<C>> {
+    let Body::Append { prev, entries, commit } = &mut message.body else { return None };
+    let prefix = entries.limit_bytes(bytes_max.saturating_sub(Message::<C>::OVERHEAD_BYTES));
+    let last = prefix.last().filter(|_| prefix.len() < entries.len())?;
+    *entries = entries.slice(last.index + 1..entries.range().end);
+    let body = Body::Append { prev: std::mem::replace(prev, last), entries: prefix, commit: *commit };
+    Some(Message { body, ..*message })
 }

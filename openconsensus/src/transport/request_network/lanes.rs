@@ -1,11 +1,11 @@
 //! `Lanes`: the outgoing queues of a network, by peer and traffic class.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::driver::PanicStreak;
+use crate::host::Host;
 use crate::message::{Body, Message, WriteResult};
 use crate::network::NetworkError;
 use crate::network::panics::panic_in;
@@ -18,7 +18,8 @@ use crate::types::TypeConfig;
 use super::RequestNetworkLimits;
 use super::contacts::Contacts;
 use super::delivery::{Delivery, IDLE_MAX};
-use super::lane::{Kind, Lane};
+use super::lane::{Key, Kind, Lane};
+use super::routes::Routes;
 
 /// A runtime as a trait object.
 pub(crate) trait Executor: Clock {
@@ -94,8 +95,6 @@ pub(crate) struct Position {
 /// Each lane has a task, which ends when the lane is idle or this is dropped.
 pub(crate) struct Lanes<C: TypeConfig>(Arc<Shared<C>>);
 
-type Table<C> = BTreeMap<(<C as TypeConfig>::NodeId, Kind), Lane<C>>;
-
 pub(super) struct Shared<C: TypeConfig> {
     pub(super) executor: Arc<dyn Executor>,
     /// That of `executor`.
@@ -103,7 +102,7 @@ pub(super) struct Shared<C: TypeConfig> {
     pub(super) carrier: Arc<dyn Carrier<C>>,
     pub(super) contacts: Arc<Contacts<C>>,
     pub(super) limits: RequestNetworkLimits,
-    pub(super) lanes: Mutex<Table<C>>,
+    pub(super) routes: Mutex<Routes<C>>,
     /// How long the first successful call took, which had to connect.
     pub(super) connect_time: OnceLock<Duration>,
     receiver: Mutex<Option<Arc<dyn Receiver<C>>>>,
@@ -123,7 +122,7 @@ impl<C: TypeConfig> Lanes<C> {
             binding,
             carrier,
             limits,
-            lanes: Mutex::default(),
+            routes: Mutex::default(),
             connect_time: OnceLock::new(),
             receiver: Mutex::default(),
             panics: Mutex::default(),
@@ -143,8 +142,14 @@ impl<C: TypeConfig> Lanes<C> {
         self.0.binding.adopt(binding);
         let _previous = lock(&self.0.receiver).replace(receiver);
         // A node sends while it starts, and those calls must not keep the whole request timeout.
-        let peers: Vec<_> = lock(&self.0.lanes).keys().map(|(peer, _)| *peer).collect();
-        peers.into_iter().for_each(|peer| self.0.end_outage(peer, self.0.executor.now()));
+        let keys: Vec<_> = lock(&self.0.routes).lanes.keys().copied().collect();
+        keys.into_iter().for_each(|key| self.0.end_outage(key, self.0.executor.now()));
+    }
+
+    pub(crate) fn attach_host(&self, host: &Host<C>) {
+        lock(&self.0.routes).serves_host = true;
+        self.0.contacts.serve_host();
+        self.attach(Arc::new(host.downgrade()), host.binding());
     }
 
     pub(crate) fn receiver(&self) -> Option<Arc<dyn Receiver<C>>> {
@@ -169,7 +174,7 @@ impl<C: TypeConfig> Lanes<C> {
         // A leader also sends its appends here after a failure, in case the peer has moved. If it has not, these
         // copies would take half of a link on which the originals already wait.
         let has_backlog = |lane: &Lane<C>| lane.node == node && lane.next_bytes().is_some();
-        if lock(&self.0.lanes).get(&(peer, Kind::Bulk)).is_some_and(has_backlog) {
+        if lock(&self.0.routes).of_kind(peer, Kind::Bulk).any(has_backlog) {
             messages.retain(|message| !matches!(message.body, Body::Append { .. }));
         }
         // A peer may have sent an address at which it cannot be called. What has no other route then goes to the member too.
@@ -181,9 +186,8 @@ impl<C: TypeConfig> Lanes<C> {
 
     /// The error of a lane to `peer` whose latest call failed, or that cannot deliver a large message.
     pub(crate) fn failure(&self, peer: C::NodeId) -> Option<NetworkError> {
-        let (now, lanes) = (self.0.executor.now(), lock(&self.0.lanes));
-        Kind::ALL.iter().find_map(|kind| {
-            let lane = lanes.get(&(peer, *kind))?;
+        let (now, routes) = (self.0.executor.now(), lock(&self.0.routes));
+        routes.to(peer).find_map(|(_, lane)| {
             let oversized = lane.oversized.as_ref().filter(|(at, _)| now < *at + IDLE_MAX);
             oversized.or(lane.failure.as_ref()).map(|(_, error)| error.clone())
         })
@@ -196,33 +200,35 @@ impl<C: TypeConfig> Lanes<C> {
         node: &C::Node,
         age: Duration,
     ) -> Option<NetworkError> {
-        let (now, lanes) = (self.0.executor.now(), lock(&self.0.lanes));
+        let (now, routes) = (self.0.executor.now(), lock(&self.0.routes));
         let (at, error) =
-            lanes.get(&(peer, Kind::Small)).filter(|lane| lane.node == *node)?.failure.clone()?;
+            routes.of_kind(peer, Kind::Small).find(|lane| lane.node == *node)?.failure.clone()?;
         (now < at + age).then_some(error)
     }
 
     /// Whether a small call to the member `peer` has succeeded less than `age` ago.
     pub(crate) fn has_reached(&self, peer: C::NodeId, age: Duration) -> bool {
         let now = self.0.executor.now();
-        let lanes = lock(&self.0.lanes);
-        let lane = lanes.get(&(peer, Kind::Small));
-        lane.and_then(|lane| lane.reached).is_some_and(|at| now < at + age)
+        lock(&self.0.routes)
+            .of_kind(peer, Kind::Small)
+            .any(|lane| lane.reached.is_some_and(|at| now < at + age))
     }
 
     fn queue(&self, peer: C::NodeId, node: &C::Node, kind: Kind, messages: Vec<Message<C>>) {
         if messages.is_empty() {
             return;
         }
-        let mut lanes = lock(&self.0.lanes);
-        let entry = lanes.entry((peer, kind));
+        let mut routes = lock(&self.0.routes);
+        let (route, shared) = if kind == Kind::Response { (0, None) } else { routes.choose(peer, node) };
+        let (key, node) = (Key { peer, route, kind }, shared.as_ref().unwrap_or(node));
+        let entry = routes.lanes.entry(key);
         // This calls the transport. If that panics, no lane may be left without its task.
-        let delivery = matches!(entry, Entry::Vacant(_))
-            .then(|| Box::pin(Delivery::new(self.0.clone(), peer, kind).run()));
+        let delivery =
+            matches!(entry, Entry::Vacant(_)).then(|| Box::pin(Delivery::new(self.0.clone(), key).run()));
         let lane = entry.or_insert_with(|| Lane::new(node.clone()));
         lane.push(node, messages, self.0.limits.queue_bytes_max);
         let task = lane.task.take();
-        drop(lanes);
+        drop(routes);
         if let Some(delivery) = delivery {
             self.0.executor.spawn_boxed(delivery);
         } else if let Some(task) = task {
@@ -233,7 +239,7 @@ impl<C: TypeConfig> Lanes<C> {
 
 impl<C: TypeConfig> Drop for Lanes<C> {
     fn drop(&mut self) {
-        let lanes = std::mem::take(&mut *lock(&self.0.lanes));
+        let lanes = std::mem::take(&mut lock(&self.0.routes).lanes);
         lanes.into_values().filter_map(|lane| lane.task).for_each(|task| task.wake());
     }
 }
@@ -245,11 +251,10 @@ impl<C: TypeConfig> Shared<C> {
 
     /// The address of the member `peer`, if calls succeed there, and fail at another return address.
     pub(super) fn better_address(&self, peer: C::NodeId) -> Option<C::Node> {
-        let lanes = lock(&self.lanes);
-        let (member, response) = (lanes.get(&(peer, Kind::Small))?, lanes.get(&(peer, Kind::Response))?);
-        let is_callable = member.reached.is_some() && member.failure.is_none();
-        (is_callable && response.failure.is_some() && member.node != response.node)
-            .then(|| member.node.clone())
+        let routes = lock(&self.routes);
+        let response = routes.of_kind(peer, Kind::Response).find(|lane| lane.failure.is_some())?;
+        let member = routes.of_kind(peer, Kind::Small).find(|lane| lane.works_since(None))?;
+        (member.node != response.node).then(|| member.node.clone())
     }
 
     /// Notes how a call has ended, and stops the local nodes if the transport only panics.
@@ -259,22 +264,22 @@ impl<C: TypeConfig> Shared<C> {
         lock(&self.panics).extend(now, &reason, nodes.iter().map(|(_, node)| &**node.shared()));
     }
 
-    /// Tells all lanes to `peer` that an outage has ended.
-    pub(super) fn end_outage(&self, peer: C::NodeId, now: Instant) {
-        self.notify(peer, Kind::Small, |lane| lane.outage_end = Some(now));
+    /// Tells all lanes of the route of `key` that an outage has ended.
+    pub(super) fn end_outage(&self, key: Key<C::NodeId>, now: Instant) {
+        self.notify(Key { kind: Kind::Small, ..key }, |lane| lane.outage_end = Some(now));
     }
 
-    /// Cancels the late calls to `peer` that began before `time`, in the lane of `kind` and the less urgent ones.
+    /// Cancels the late calls that began before `time`, in the lane `key` and the less urgent ones of its route.
     /// One of those may hold the connection, and make no further call that would show it.
-    pub(super) fn cancel_late_calls(&self, peer: C::NodeId, kind: Kind, time: Instant) {
-        self.notify(peer, kind, |lane| lane.cancel_before = lane.cancel_before.max(Some(time)));
+    pub(super) fn cancel_late_calls(&self, key: Key<C::NodeId>, time: Instant) {
+        self.notify(key, |lane| lane.cancel_before = lane.cancel_before.max(Some(time)));
     }
 
-    /// Updates the lanes to `peer` from `first` on, and wakes their tasks.
-    fn notify(&self, peer: C::NodeId, first: Kind, update: impl Fn(&mut Lane<C>)) {
+    /// Updates the lanes of a route from `first` on, and wakes their tasks.
+    fn notify(&self, first: Key<C::NodeId>, update: impl Fn(&mut Lane<C>)) {
         let tasks = Kind::ALL.map(|kind| {
-            let mut lanes = lock(&self.lanes);
-            let lane = lanes.get_mut(&(peer, kind)).filter(|_| first <= kind)?;
+            let mut routes = lock(&self.routes);
+            let lane = routes.lanes.get_mut(&Key { kind, ..first }).filter(|_| first.kind <= kind)?;
             update(lane);
             lane.task.take()
         });
