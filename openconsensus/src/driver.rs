@@ -20,11 +20,11 @@ mod write;
 
 pub use hosting::detector::Detector;
 pub(crate) use hosting::host_context::{HostContext, HostState};
-pub(crate) use hosting::{monitor, watchers};
+pub(crate) use hosting::{log_budget, monitor, stalls, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use start::{Workers, start_standalone};
 pub(crate) use state::event::{
-    Awaited, CompareCall, Event, OpenFor, Reader, Recall, Request, SchemaQuery, Schemas,
+    Awaited, CompareCall, Event, FromHost, OpenFor, Reader, Recall, Request, SchemaQuery, Schemas,
 };
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::panic_streak::PanicStreak;

@@ -42,6 +42,7 @@ pub(crate) use catch_up::patience as catch_up_patience;
 pub(crate) use compaction::Held;
 use fingerprint::fingerprint;
 pub(crate) use policy::{Period, Store};
+pub(crate) use protocol::CatchUpBytes;
 use protocol::collect::{Dirty, Outbox};
 use protocol::{LeaderContact, Role};
 pub(crate) use schemas::Verdict;

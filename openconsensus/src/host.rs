@@ -27,6 +27,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use crate::config::Config;
+use crate::driver::log_budget::LogBudget;
 use crate::driver::monitor::Monitor;
 use crate::driver::{HostState, Workers};
 use crate::error::{OpenError, StartError};
@@ -179,7 +180,7 @@ impl<C: TypeConfig> Host<C> {
         let state = HostState::new(Monitor::new(id, identity, timeout, runtime.now()));
         // A quiesced leader probes an absent member once per maximum election timeout.
         let start_wait = config.start_wait(network.reconnect_delay() + longest);
-        let network = Arc::new(network);
+        let (network, log_allowance) = (Arc::new(network), LogBudget::allowance(&config));
         let workers = options.workers.unwrap_or_else(|| (runtime.threads() / 2).min(DEFAULT_WORKERS_MAX));
         let workers = Workers::spawn(id, workers, &config, &runtime, &network);
         let opener = NodeOpener {
@@ -206,7 +207,7 @@ impl<C: TypeConfig> Host<C> {
             opener: Arc::new(opener),
             binding,
         });
-        runtime.spawn(heartbeat::run(Arc::downgrade(&inner), runtime.clone(), network));
+        runtime.spawn(heartbeat::run(Arc::downgrade(&inner), runtime.clone(), network, log_allowance));
         let host = Self { inner };
         host.recover_all(stored).await;
         host.begin_start_wait(start_wait);

@@ -3,6 +3,7 @@
 mod admin;
 mod alone;
 mod compare;
+mod hosted;
 mod leadership;
 pub(crate) mod members;
 mod read;

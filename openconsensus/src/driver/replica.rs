@@ -12,6 +12,7 @@ mod peers;
 mod publish;
 mod requests;
 mod schemas;
+mod shares;
 mod snapshots;
 mod stages;
 mod waits;
@@ -56,6 +57,7 @@ use group_commit::GroupCommit;
 use peers::Peers;
 use publish::Publisher;
 use requests::Requests;
+use shares::Shares;
 use stages::Stages;
 
 /// How many times one visit feeds completed store calls back to the engine. Further work waits for the next round.
@@ -65,6 +67,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     engine: Engine<C>,
     shared: Running<C>,
     hosted: Option<(HostContext<C>, Presence<C>)>,
+    shares: Option<Shares<C>>,
     /// For the futures of the stores.
     waker: Waker,
     log: LogWriter<C>,
@@ -124,7 +127,7 @@ impl<C: TypeConfig> Drop for Running<C> {
 
 impl<C: TypeConfig> Replica<C> {
     pub(crate) fn new(
-        engine: Engine<C>,
+        mut engine: Engine<C>,
         shared: Arc<Shared<C>>,
         context: Option<HostContext<C>>,
         log: LogWriter<C>,
@@ -139,6 +142,7 @@ impl<C: TypeConfig> Replica<C> {
             shared.is_state_suspect.store(true, Ordering::SeqCst);
         }
         Self {
+            shares: context.as_ref().map(|context| Shares::new(context, &mut engine, log_hold.free_space())),
             hosted: context.zip(presence),
             waker: shared.signal.clone().into(),
             log,
@@ -235,15 +239,8 @@ impl<C: TypeConfig> Replica<C> {
         let comparison_deadline = self.poll_comparisons(round.now);
         self.batch_applies(round.now);
         self.execute_effects(round);
-        let mut passes = 0;
-        while self.log.can_start() || self.machine.can_start() {
-            if passes == PASSES_MAX {
-                self.shared.signal.raise(Reasons::STORES);
-                break;
-            }
-            passes += 1;
-            self.start_store_calls(round)?;
-        }
+        self.call_stores(round)?;
+        let build_deadline = self.update_shares(round);
         round.upcoming.step();
         let committing_term = self.engine.leading_term().filter(|_| !self.engine.is_commit_blocked());
         self.orphan_writes(round.now, committing_term);
@@ -271,11 +268,46 @@ impl<C: TypeConfig> Replica<C> {
         let clients = earliest(self.pending.next_deadline(), self.requests.next_deadline());
         let explanation = self.calls.front().map(|(due, _)| *due);
         self.timeout = earliest(self.engine.next_deadline(), earliest(clients, explanation));
-        let apply_deadline = earliest(self.schedule_apply(round.now), window_deadline);
+        let apply_deadline =
+            earliest(self.schedule_apply(round.now), earliest(window_deadline, build_deadline));
         Ok(earliest(
             earliest(self.timeout, apply_deadline),
             earliest(self.publisher.next_deadline(), earliest(comparison_deadline, opening_deadline)),
         ))
+    }
+
+    #[inline]
+    fn call_stores(&mut self, round: &mut Round<C>) -> Result<(), Box<Fatal>> {
+        let mut passes = 0;
+        while self.log.can_start() || self.machine.can_start() {
+            if passes == PASSES_MAX {
+                self.shared.signal.raise(Reasons::STORES);
+                break;
+            }
+            passes += 1;
+            self.start_store_calls(round)?;
+        }
+        Ok(())
+    }
+
+    /// Exchanges demands and grants with the host. Returns when to do that again at the latest.
+    #[inline]
+    fn update_shares(&mut self, round: &mut Round<C>) -> Option<Instant> {
+        let shares = self.shares.as_mut()?;
+        let has_verdict = shares.after_visit(round.now, &mut self.engine);
+        let has_grant = shares.take_turns(round.now, &mut self.engine, &self.waker);
+        let deadline = shares.build_deadline(round.now, &self.engine);
+        if has_verdict || has_grant {
+            self.publisher.is_stale = true;
+            self.execute_effects(round);
+            if self.log.can_start() || self.machine.can_start() {
+                self.shared.signal.raise(Reasons::STORES);
+            }
+        }
+        if has_verdict {
+            self.publish(round, false);
+        }
+        deadline
     }
 
     /// Has the queued writes submitted in the next round, if they can be. Otherwise returns when their hold expires.

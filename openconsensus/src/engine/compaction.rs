@@ -3,6 +3,7 @@
 mod hold;
 mod needed;
 mod schedule;
+mod shared_disk;
 
 use std::time::Instant;
 
@@ -13,6 +14,7 @@ pub(crate) use hold::Held;
 use hold::Hold;
 use needed::Needed;
 use schedule::Threshold;
+use shared_disk::BuildTurn;
 
 /// While a lagging peer holds back compaction, each purge removes at least this many entries.
 const PURGE_ENTRIES_MIN: Index = 1024;
@@ -25,14 +27,24 @@ pub(super) struct Compaction<C: TypeConfig> {
     needed: Needed<C>,
     /// Until the log reaches this, writes cause no compaction.
     next_work: Threshold,
+    /// The host needs the space of the entries up to here, whatever the settings retain.
+    released: Index,
+    build_turn: BuildTurn,
 }
 
-// Only the built-in driver sets or reads `hold`. `needed` only delays a purge, and `next_work` follows from the log.
-fingerprint!(Compaction<C> { value: seed; nothing: hold, needed, next_work });
+// Only the built-in driver sets or reads `hold`, `released` and `build_turn`. `needed` only delays a purge, and `next_work` follows from the log.
+fingerprint!(Compaction<C> { value: seed; nothing: hold, needed, next_work, released, build_turn });
 
 impl<C: TypeConfig> Compaction<C> {
     pub(super) fn new(seed: u64, now: Instant) -> Self {
-        Self { seed, hold: Hold::default(), needed: Needed::new(now), next_work: Threshold::REACHED }
+        Self {
+            seed,
+            hold: Hold::default(),
+            needed: Needed::new(now),
+            next_work: Threshold::REACHED,
+            released: 0,
+            build_turn: BuildTurn::Always,
+        }
     }
 }
 
@@ -69,10 +81,11 @@ impl<C: TypeConfig> Engine<C> {
         purged < wanted
     }
 
-    /// The last entry that the settings do not retain.
+    /// The last entry that the settings and the host do not retain.
     pub(super) fn unretained(&self) -> Index {
         let snapshot = self.snapshots().last.index;
-        let by_entries = snapshot.saturating_sub(self.kept_entries());
+        let by_entries =
+            snapshot.saturating_sub(self.kept_entries()).max(self.compaction.released.min(snapshot));
         by_entries.max(self.log().sizes().start_of(self.config().tuning.log_keep_bytes, snapshot))
     }
 }

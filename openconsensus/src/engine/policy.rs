@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::config::ValidConfig;
+use crate::health::HealthFault;
 use crate::types::TypeConfig;
 
 use super::catch_up::CatchUp;
@@ -61,6 +62,8 @@ pub(super) struct Policy<C: TypeConfig> {
     is_disk_full: bool,
     /// See [`Input::Moved`](super::Input::Moved).
     has_moved: bool,
+    /// A stall of what all groups of its host share.
+    pub(super) host_fault: Option<HealthFault>,
     trial: Option<Box<TrialElection<C>>>,
     /// `None` in a group without election priorities.
     priorities: Option<Box<Priorities<C>>>,
@@ -70,9 +73,10 @@ fingerprint! { Policy<C> {
     value: is_disk_full, has_moved;
     part: apply_delay;
     parts: tenure, priorities, resignation, trial;
-    // Only the driver times stores. Any health report may be lost, so it does not matter when the next one is due.
+    // Only the driver times stores, and has a host. Any health report may be lost, so it does not matter when the next one is due.
     // Former leaders only choose among transfers that are all safe, and a catch-up only delays a fault or a probation.
-    nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, catch_up, expects_backlog_until
+    nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, catch_up, expects_backlog_until,
+        host_fault
 } }
 
 /// The policy's state for one term as leader.
@@ -117,6 +121,7 @@ impl<C: TypeConfig> Policy<C> {
             sent_report: SentReport::none(now),
             is_disk_full: false,
             has_moved: false,
+            host_fault: None,
             trial: None,
             priorities: None,
         }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::health::{Health, HealthFault};
+use crate::health::{Health, HealthFault, PeerStatus};
 use crate::monitoring::metrics::RoleName;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
@@ -42,6 +42,52 @@ impl<C: TypeConfig> Engine<C> {
         let (policy, node) = self.lend_policy(now);
         let action = policy.on_period(&node, store, period, is_overloaded);
         self.execute(now, action);
+    }
+
+    /// [`DiskStalled`](HealthFault::DiskStalled) or [`ApplyStalled`](HealthFault::ApplyStalled), if a call of this node's own stores is.
+    #[inline]
+    pub(crate) fn stall(&self, now: Instant) -> Option<HealthFault> {
+        if self.is_disk_stalled(now) {
+            return Some(HealthFault::DiskStalled);
+        }
+        let backlog = self.policy.apply_delay().backlog()?;
+        let is_late = backlog.has_waited(now, self.config().stall_timeout());
+        is_late.then(|| self.delay_fault(now)).flatten().filter(|fault| *fault == HealthFault::ApplyStalled)
+    }
+
+    /// Whether a call that could stall with `fault` is in flight.
+    pub(crate) fn awaits_store(&self, fault: HealthFault) -> bool {
+        if fault == HealthFault::DiskStalled {
+            !self.writes().is_done(self.writes().of_all(self.log()))
+        } else {
+            self.log().applied().index < self.log().dispatched()
+        }
+    }
+
+    #[inline]
+    pub(crate) fn host_fault(&self) -> Option<HealthFault> {
+        self.policy.host_fault
+    }
+
+    /// Sets the stall that this node shares with all others of its host. It reports that as its own, and declines transfers.
+    #[cold]
+    pub(crate) fn set_host_fault(&mut self, now: Instant, fault: Option<HealthFault>) {
+        self.policy.host_fault = fault;
+        self.mark_dirty();
+        if let Some(leader) = self.followed() {
+            self.report_health(now, leader);
+        }
+    }
+
+    /// The voters that could take over at once, and that none excels. Empty on a follower, and during a transfer.
+    pub(crate) fn best_successors(&self, now: Instant) -> Vec<C::NodeId> {
+        let Some(view) = self.view(now).filter(|view| view.leader.transfer.is_none()) else {
+            return Vec::new();
+        };
+        let voters = view.voters();
+        let best = voters.iter().map(|(_, peer)| peer.fitness()).max();
+        let is_best = |peer: &PeerStatus| peer.is_fit() && Some(peer.fitness()) == best;
+        voters.iter().filter(|(_, peer)| is_best(peer)).map(|(id, _)| *id).collect()
     }
 
     pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {

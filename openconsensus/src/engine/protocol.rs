@@ -30,6 +30,8 @@ mod witness;
 mod write;
 mod zones;
 
+pub(crate) use replication::credit::CatchUpBytes;
+
 use std::time::{Duration, Instant};
 
 use crate::config::{RECONNECT_DELAY, ValidConfig};
@@ -155,6 +157,10 @@ pub struct Engine<C: TypeConfig> {
     pub(super) elections_paused: bool,
     /// The operator has paused periodic heartbeats.
     pub(super) heartbeats_paused: bool,
+    /// See [`credit`](replication::credit).
+    rations_catch_up: bool,
+    /// Set during [`step_forwarding`](Self::step_forwarding).
+    always_forwards: bool,
 }
 
 fingerprint! { Engine<C> {
@@ -165,10 +171,11 @@ fingerprint! { Engine<C> {
     part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
-    // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies and compares states.
+    // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in, lone_bootstraps
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in, lone_bootstraps,
+        rations_catch_up, always_forwards
 } }
 
 /// Why the driver should queue writes for now.
@@ -291,6 +298,8 @@ impl<C: TypeConfig> Engine<C> {
             elections_paused: false,
             pause_yields_at: None,
             heartbeats_paused: false,
+            rations_catch_up: false,
+            always_forwards: false,
             failed: false,
         };
         if let Some(missed) = engine.contradicted_at.filter(|_| engine.is_sole_voter()) {

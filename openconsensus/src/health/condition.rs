@@ -220,11 +220,16 @@ impl PeerStatus {
 
     /// How well it could lead. Greater is better, and earlier parts weigh more.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
+        (self.fitness(), self.report.is_some(), self.matched)
+    }
+
+    /// The part of its [rank](Self::rank) that lasts.
+    pub(crate) fn fitness(&self) -> impl Ord + use<> {
         let is_ready = (!self.is_witness, self.can_take_over(), self.is_reachable());
         let is_healthy = (!self.has_diverged(), self.is_prompt(), self.is_healthy());
         let is_wanted = (!self.has_paused_elections, !self.is_outpaced, self.reported_fault().is_none());
         let keeps_up = (is_healthy, self.applies == Applies::Promptly, self.lag == Lag::None, is_wanted);
-        (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority, self.report.is_some(), self.matched)
+        (is_ready, keeps_up, Reverse(self.apply_timeouts), self.priority)
     }
 }
 

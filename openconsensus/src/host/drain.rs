@@ -192,7 +192,7 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
         } else {
             (MembershipChange::Remove([id].into()), None)
         };
-        match raft.change_membership(change, Some(*log_id)).await {
+        match raft.change_for_host(change, *log_id).await {
             Ok(_) => Ok(()),
             Err(error @ Join(_)) => {
                 Err(new.and_then(|new| occupied(membership, new)).unwrap_or_else(|| AnyError::error(error)))
@@ -228,7 +228,7 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
         // A new leader, or a new learner, needs time for the first response.
         self.host.inner.opener.sleep(self.host.inner.timeout).await;
         let step = MembershipChange::SetVoters(membership.goal().clone());
-        match raft.change_membership(step, Some(at.log_id)).await.err()? {
+        match raft.change_for_host(step, at.log_id).await.err()? {
             ChangeMembershipError::NotActive { id }
             | ChangeMembershipError::Join(JoinError::IdUsed { id } | JoinError::NotEmpty { id, .. }) => {
                 Some(id)

@@ -1,11 +1,11 @@
-//! Ticks the host's monitor: sends host heartbeats, and passes the monitor's findings to the groups.
+//! The host's tick: sends host heartbeats, and passes the findings of its monitor and its budgets to the groups.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use crate::driver::FromHost;
 use crate::driver::monitor::{Actions, Outgoing};
 use crate::engine::Input;
-use crate::health::HealthFault;
 use crate::network::RaftNetwork;
 use crate::network::panics::contain;
 use crate::runtime::AsyncRuntime;
@@ -13,10 +13,11 @@ use crate::sync::clock::reached;
 use crate::sync::lock;
 use crate::types::{GroupId, TypeConfig};
 
-use super::{Inner, stall};
+use super::Inner;
+use super::stall::StallWatch;
 
 /// Runs until the host is shut down or dropped.
-pub(super) async fn run<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>)
+pub(super) async fn run<C, R, N>(host: Weak<Inner<C>>, clock: R, network: Arc<N>, log_allowance: u64)
 where
     C: TypeConfig,
     R: AsyncRuntime,
@@ -24,8 +25,7 @@ where
 {
     let Some(interval) = host.upgrade().map(|host| host.interval) else { return };
     let mut next = clock.now() + interval;
-    // Shared with the task that watches stalled logs, while there is one.
-    let watching = Arc::new(());
+    let mut stalls = StallWatch::default();
     loop {
         reached(&clock, next).await;
         let now = clock.now();
@@ -33,10 +33,10 @@ where
         let Some(host) = host.upgrade().filter(|host| !host.is_closed.load(Ordering::Relaxed)) else {
             return;
         };
-        let is_stalled = !lock(&host.state.stalled).is_empty();
+        let finding = host.state.stalls.tick(now, host.timeout);
         let Actions { send, silent, wake, down, up } = {
             let mut monitor = lock(&host.state.monitor);
-            monitor.fault = is_stalled.then_some(HealthFault::DiskStalled);
+            monitor.fault = finding.suspected;
             monitor.tick(now)
         };
         for Outgoing { host, address, messages } in send {
@@ -46,12 +46,10 @@ where
         wake.into_iter().for_each(|group| host.send_input(group, Input::Wake));
         down.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostDown { host: peer }));
         up.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostUp { host: peer }));
-        if Arc::strong_count(&watching) == 1 && is_stalled {
-            let (watch, watching) = (stall::watch(Arc::downgrade(&host), clock.clone()), watching.clone());
-            clock.spawn(async move {
-                watch.await;
-                drop(watching);
-            });
+        stalls.act(&host, finding);
+        let excess = lock(&host.state.logs).excess(log_allowance);
+        for (group, keep_bytes) in excess {
+            host.nodes().get(&group).inspect(|raft| raft.send_from_host(FromHost::ReleaseLog { keep_bytes }));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use futures::{StreamExt, stream};
@@ -46,16 +46,30 @@ impl<C: TypeConfig> Host<C> {
         GroupChanges { unread }
     }
 
-    /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a restart. The
-    /// host can be elected again, so keep your placement driver from moving leaders back.
+    /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a restart. Among equally good
+    /// voters, each goes to the healthy host that leads the fewest of this host's groups. The host can be elected again, so keep your
+    /// placement driver from moving leaders back.
     ///
     /// Returns the failed transfers. Groups without another voter are not reported.
     #[doc(alias = "transfer_leadership")]
     pub async fn hand_over(&self, at_once: usize) -> BTreeMap<GroupId, TransferError<C>> {
-        let led = self.nodes().into_iter().filter(|(_, raft)| raft.leader() == Some(raft.id()));
+        self.move_leaders(at_once, Targets::Any).await
+    }
+
+    pub(super) async fn move_leaders(
+        &self,
+        at_once: usize,
+        targets: Targets,
+    ) -> BTreeMap<GroupId, TransferError<C>> {
+        let (mut led, mut counts) = (self.nodes(), BTreeMap::new());
+        led.iter()
+            .filter_map(|(_, raft)| raft.leader())
+            .for_each(|it| *counts.entry(C::host(it)).or_default() += 1);
+        led.retain(|(_, raft)| raft.leader() == Some(raft.id()));
+        let counts = &Mutex::new(counts);
         let transfer = |(group, raft): (GroupId, Raft<C>)| async move {
-            match raft.transfer_leadership(None).await {
-                Ok(_) | Err(TransferError::NoTarget) => None,
+            match self.move_leader(&raft, targets, counts).await {
+                Ok(()) | Err(TransferError::NoTarget) => None,
                 Err(error) => Some((group, error)),
             }
         };
@@ -66,4 +80,49 @@ impl<C: TypeConfig> Host<C> {
             .collect()
             .await
     }
+
+    /// `counts` has the leaders of each host, including those that transfers in progress will give it.
+    async fn move_leader(
+        &self,
+        raft: &Raft<C>,
+        targets: Targets,
+        counts: &Mutex<BTreeMap<C::NodeId, usize>>,
+    ) -> Result<(), TransferError<C>> {
+        let (mut successors, mut timed_out) = (raft.best_successors().await, None);
+        while let Some(target) = self.take_least_loaded(&mut successors, counts) {
+            let Err(error) = raft.transfer_leadership(Some(target)).await else { return Ok(()) };
+            lock(counts).entry(C::host(target)).and_modify(|count| *count -= 1);
+            match raft.leader() {
+                Some(leader) if leader != raft.id() => return Ok(()),
+                Some(_) => timed_out = Some(error).filter(|it| matches!(it, TransferError::TimedOut { .. })),
+                None => return Err(error),
+            }
+        }
+        match (timed_out, targets) {
+            // The leader would choose the same voters, and hold writes as long again.
+            (Some(error), _) => Err(error),
+            (None, Targets::Fit) => Err(TransferError::NoTarget),
+            (None, Targets::Any) => raft.transfer_leadership(None).await.map(drop),
+        }
+    }
+
+    fn take_least_loaded(
+        &self,
+        successors: &mut Vec<C::NodeId>,
+        counts: &Mutex<BTreeMap<C::NodeId, usize>>,
+    ) -> Option<C::NodeId> {
+        let (monitor, mut counts) = (lock(&self.inner.state.monitor), lock(counts));
+        let load = |host| (monitor.has_fault(host), counts.get(&host).copied().unwrap_or(0));
+        let best = (0..successors.len()).min_by_key(|at| load(C::host(successors[*at])))?;
+        *counts.entry(C::host(successors[best])).or_default() += 1;
+        Some(successors.remove(best))
+    }
+}
+
+/// The voters to which a host moves its leaderships.
+#[derive(Clone, Copy)]
+pub(super) enum Targets {
+    /// Only those that could serve at once.
+    Fit,
+    Any,
 }

@@ -22,6 +22,7 @@ mod placement;
 mod priority;
 mod quiescence;
 mod removal;
+mod sharing;
 mod slow_elections;
 mod slow_leader;
 mod succession;

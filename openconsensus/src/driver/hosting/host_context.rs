@@ -1,6 +1,6 @@
 //! The context of a node that runs on a host.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use crate::driver::state::log_hold::HostHold;
@@ -8,15 +8,23 @@ use crate::message::{Body, Message, Route};
 use crate::sync::lock;
 use crate::types::{GroupId, Recipient, TypeConfig};
 
+use super::log_budget::LogBudget;
 use super::monitor::Monitor;
+use super::stalls::Stalls;
+use super::turns::Turns;
 use super::watchers::Watchers;
+use super::window::Window;
 
 /// The state that all nodes of a host share.
 pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) monitor: Mutex<Monitor<C>>,
     pub(crate) watchers: Watchers,
-    /// The groups whose log write has stalled.
-    pub(crate) stalled: Mutex<BTreeSet<GroupId>>,
+    pub(crate) stalls: Stalls,
+    pub(crate) logs: Mutex<LogBudget>,
+    /// The automatic builds of snapshots.
+    pub(in crate::driver) builds: Mutex<Turns<GroupId>>,
+    /// By peer host.
+    windows: Mutex<BTreeMap<C::NodeId, Window<C>>>,
     /// The log that the groups hold for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<HostHold>,
 }
@@ -33,18 +41,27 @@ impl<C: TypeConfig> HostState<C> {
         Arc::new(Self {
             monitor: Mutex::new(monitor),
             watchers: Watchers::default(),
-            stalled: Mutex::default(),
+            stalls: Stalls::default(),
+            logs: Mutex::default(),
+            builds: Mutex::default(),
+            windows: Mutex::default(),
             held_log_bytes: Arc::default(),
         })
     }
 
-    pub(crate) fn set_stalled(&self, group: GroupId, is_stalled: bool) {
-        let mut stalled = lock(&self.stalled);
-        if is_stalled {
-            stalled.insert(group);
-        } else {
-            stalled.remove(&group);
+    /// Calls `update` with the window of the host of `peer`.
+    pub(in crate::driver) fn with_window(
+        &self,
+        peer: C::NodeId,
+        update: impl FnOnce(&mut Window<C>) -> u64,
+    ) -> u64 {
+        let mut windows = lock(&self.windows);
+        let window = windows.entry(C::host(peer)).or_default();
+        let granted = update(window);
+        if window.is_unused() {
+            windows.remove(&C::host(peer));
         }
+        granted
     }
 }
 

@@ -224,6 +224,11 @@ impl<C: TypeConfig> Monitor<C> {
         (now < foreign.heard_at + self.timeout).then_some(foreign.deployment)
     }
 
+    /// Whether the latest heartbeat of `host` has reported a stall.
+    pub(crate) fn has_fault(&self, host: C::NodeId) -> bool {
+        self.peers.get(&host).is_some_and(|peer| peer.fault.is_some())
+    }
+
     /// The network cannot reach the address of `host`, which may have moved.
     pub(crate) fn report_unreachable(&mut self, host: C::NodeId) {
         if let Some(peer) = self.peers.get_mut(&host) {

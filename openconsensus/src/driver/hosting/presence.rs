@@ -1,4 +1,4 @@
-//! Keeps a host's monitor up to date with the quiescence, membership and log stalls of one replica.
+//! Keeps a host's monitor up to date with the quiescence and membership of one replica.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use super::monitor::{HeardAt, Link};
 
 /// A replica's registration with its host. Drop it when the replica stops, so that the host stops vouching for it.
 ///
-/// The hooks run on every visit. They take a lock only if quiescence, the membership or a log stall has changed.
+/// The hooks run on every visit. They take a lock only if quiescence or the membership has changed.
 pub(crate) struct Presence<C: TypeConfig> {
     id: C::NodeId,
     group: GroupId,
@@ -25,22 +25,12 @@ pub(crate) struct Presence<C: TypeConfig> {
     leader: Option<Arc<HeardAt>>,
     /// The value of `leader` that was last passed to the engine.
     reported: u64,
-    is_stalled: bool,
 }
 
 impl<C: TypeConfig> Presence<C> {
     pub(crate) fn new(context: &HostContext<C>) -> Self {
         let (id, group, host_state) = (context.id, context.group, context.host_state.clone());
-        Self {
-            id,
-            group,
-            host_state,
-            registered: None,
-            links: Box::new([]),
-            leader: None,
-            reported: 0,
-            is_stalled: false,
-        }
+        Self { id, group, host_state, registered: None, links: Box::new([]), leader: None, reported: 0 }
     }
 
     /// Call before the first step of a visit.
@@ -56,10 +46,6 @@ impl<C: TypeConfig> Presence<C> {
         if self.registered != current {
             self.registered = current;
             self.register(now, engine);
-        }
-        if self.is_stalled != engine.is_disk_stalled(now) {
-            self.is_stalled = !self.is_stalled;
-            self.host_state.set_stalled(self.group, self.is_stalled);
         }
     }
 
@@ -98,9 +84,6 @@ impl<C: TypeConfig> Presence<C> {
 
 impl<C: TypeConfig> Drop for Presence<C> {
     fn drop(&mut self) {
-        if self.is_stalled {
-            self.host_state.set_stalled(self.group, false);
-        }
         let mut monitor = lock(&self.host_state.monitor);
         for &(peer, link) in &self.links {
             monitor.unlink(self.group, C::host(peer), link);

@@ -95,6 +95,15 @@ impl<C: TypeConfig> Replica<C> {
             {
                 explain(error, self.hosted.as_ref().map(|(context, _)| context), &*round.environment);
             }
+            // The caller can try another host at once.
+            if let Reply::ReadReady { index } = reply
+                && self.hosted.is_some()
+                && self.engine.applied().index < index
+                && self.engine.stall(now).or(self.engine.host_fault()).is_some()
+            {
+                self.requests.reject_read(request, index);
+                continue;
+            }
             let appended = self.requests.on_reply(request, reply, now, read_timeout, times);
             self.window.on_reply(request, || appended.as_ref().map(Appended::last_index));
             let Some(Appended { first, responders, since }) = appended else { continue };

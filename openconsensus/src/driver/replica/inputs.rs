@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
 use crate::driver::snapshot::build::never_applied;
-use crate::driver::state::event::Event;
+use crate::driver::state::event::{Event, FromHost};
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::machine::Applied;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
+use crate::health::HealthFault;
 use crate::load::Overload;
 use crate::message::{Body, Message, Quiesce};
 use crate::monitoring::metrics::record;
@@ -137,8 +138,10 @@ impl<C: TypeConfig> Replica<C> {
         if let Some(write) = durable {
             self.engine.step(round.now, Input::Persisted { write });
             self.on_log_calls(round.now);
+            self.shares.iter().for_each(|it| it.on_return(HealthFault::DiskStalled, round.now));
         }
         if let Some(applied) = applied {
+            self.shares.iter().for_each(|it| it.on_return(HealthFault::ApplyStalled, applied.ended));
             self.on_applied(round, applied);
         }
     }
@@ -194,11 +197,29 @@ impl<C: TypeConfig> Replica<C> {
                 Event::CheckLog(reply) => self.log.end_install(reply),
                 Event::KeepSnapshot => self.engine.keep_snapshot(),
                 Event::Recall(recall) => self.machine.push(Work::Recall(recall)),
+                Event::Host(event) => self.accept_from_host(now, event),
                 Event::Input(input) => self.accept_input(round, *input),
             }
         }
         round.events = events;
         reads
+    }
+
+    #[cold]
+    fn accept_from_host(&mut self, now: Instant, event: FromHost<C>) {
+        match event {
+            FromHost::ReleaseLog { keep_bytes } => {
+                self.limit_held_log();
+                self.engine.release_log(keep_bytes);
+                self.shares.iter_mut().for_each(|it| it.report_log(&self.engine));
+            }
+            FromHost::Probe(fault) => self.engine.probe_store(now, fault),
+            FromHost::Successors(reply) => drop(reply.send(self.engine.best_successors(now))),
+            FromHost::Change(request) => {
+                let input = self.requests.input(*request);
+                self.engine.step_forwarding(now, input);
+            }
+        }
     }
 
     /// Gives the engine the wall-clock time, which it needs before it becomes leader, and before it appends a command.

@@ -206,6 +206,13 @@ impl<C: TypeConfig> Requests<C> {
         None
     }
 
+    /// Fails a confirmed read that would wait for the entry `needed`.
+    pub(super) fn reject_read(&mut self, request: RequestId, needed: Index) {
+        let requester = self.position_of(request).and_then(|position| self.requesters.remove(position));
+        let Some((_, Requester::Read(readers))) = requester else { panic!("{request:?} is no pending read") };
+        respond_to_reads(readers.readers, &Err(ReadError::Behind { needed, applied: self.applied }));
+    }
+
     /// Sends the held replies. Call it after publishing, so that a caller finds its new membership or leader in the
     /// metrics.
     #[inline]

@@ -40,7 +40,8 @@ impl<C: TypeConfig> Replica<C> {
                 };
                 let recipient =
                     self.hosted.as_ref().map_or(recipient, |(context, _)| context.recipient(recipient));
-                let priority = Priority::of(self.engine.membership(), peer);
+                let is_needed = self.shares.as_mut().map(|it| it.watch_need(round.now, &self.engine, peer));
+                let priority = Priority { is_needed, ..Priority::of(self.engine.membership(), peer) };
                 let source = match self.engine.meta_for_witness().filter(|_| recipient.store.is_witness()) {
                     Some(meta) => Source::Meta(meta),
                     None if self.engine.must_build_for_peer() => Source::Build,
@@ -95,7 +96,7 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    fn limit_held_log(&mut self) {
+    pub(super) fn limit_held_log(&mut self) {
         self.engine.limit_held_bytes(self.log_hold.limits(self.engine.config()));
     }
 

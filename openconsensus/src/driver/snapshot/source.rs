@@ -77,7 +77,7 @@ struct Turn<'a, C: TypeConfig> {
 impl<C: TypeConfig> Turn<'_, C> {
     async fn acquire(&self) -> Permit<C> {
         let tuning = self.shared.config().tuning;
-        self.shared.throttle.sending.acquire(self.host, self.priority, tuning).await
+        self.shared.throttle.sending.acquire(self.host, self.priority.clone(), tuning).await
     }
 
     /// Awaits a `call` of the state machine. After `timeout_ms` that may be hung, so other groups get the permit until

@@ -8,6 +8,7 @@ use futures::channel::oneshot;
 
 use crate::engine::{Input, Reply};
 use crate::error::{CompareError, ReadError, WriteError};
+use crate::health::HealthFault;
 use crate::message::Message;
 use crate::network::NetworkError;
 use crate::runtime::SnapshotStream;
@@ -53,6 +54,8 @@ pub(crate) enum Event<C: TypeConfig> {
     Compare(Box<CompareCall<C>>),
     /// Clears the verdict that this node has diverged.
     ClearDivergence(oneshot::Sender<()>),
+    /// An order or a question of the node's host.
+    Host(FromHost<C>),
     /// An engine input that expects no reply.
     Input(Box<Input<C>>),
 }
@@ -61,6 +64,18 @@ impl<C: TypeConfig> Event<C> {
     pub(crate) fn input(input: Input<C>) -> Self {
         Self::Input(Box::new(input))
     }
+}
+
+/// What a host wants of one of its nodes.
+pub(crate) enum FromHost<C: TypeConfig> {
+    /// The logs of all groups are too large.
+    ReleaseLog { keep_bytes: u64 },
+    /// Call the store that could stall with this fault.
+    Probe(HealthFault),
+    /// Name the voters to which leadership could best go.
+    Successors(oneshot::Sender<Vec<C::NodeId>>),
+    /// Forward this change of the membership, whatever `forward_writes` is.
+    Change(Box<Request<C>>),
 }
 
 /// Responds to a read with the applied index. It is dropped unused only if the node stops.

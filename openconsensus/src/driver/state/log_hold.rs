@@ -29,6 +29,10 @@ impl LogHold {
         Self { own: Held::default(), host, free_space }
     }
 
+    pub(crate) fn free_space(&self) -> Option<FreeSpace> {
+        self.free_space.clone()
+    }
+
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.own == Held::default()

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -39,21 +40,31 @@ impl<C: TypeConfig> Throttle<C> {
     }
 }
 
-/// The role of a snapshot's receiver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Priority {
-    Voter,
-    Learner,
+/// How urgent a transfer is.
+#[derive(Clone, Debug)]
+pub(crate) struct Priority {
+    /// Whether the receiver is a voter.
+    pub(crate) is_voter: bool,
+    /// On a sending host: whether the group lacks a quorum without the receiver. That may change while the transfer waits.
+    pub(crate) is_needed: Option<Arc<AtomicBool>>,
 }
 
 impl Priority {
+    #[cfg(test)]
+    pub(crate) const VOTER: Self = Self { is_voter: true, is_needed: None };
+
     pub(crate) fn of<C: TypeConfig>(membership: &Membership<C>, receiver: C::NodeId) -> Self {
-        if membership.is_voter(receiver) { Self::Voter } else { Self::Learner }
+        Self { is_voter: membership.is_voter(receiver), is_needed: None }
+    }
+
+    /// Less goes first.
+    fn order(&self) -> (bool, bool) {
+        (!self.is_needed.as_ref().is_some_and(|it| it.load(Ordering::Relaxed)), !self.is_voter)
     }
 }
 
-/// A semaphore with a total limit and a limit per peer host. Permits go to voters first, and then in FIFO order, but a waiter whose
-/// peer is at its limit does not block the waiters after it.
+/// A semaphore with a total limit and a limit per peer host. Permits go first to the voters that a quorum needs, then to other voters,
+/// and otherwise in FIFO order. But a waiter whose peer is at its limit does not block the waiters after it.
 ///
 /// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung learner, and no transfer
 /// has to be aborted.
@@ -62,8 +73,8 @@ pub(crate) struct Semaphore<C: TypeConfig> {
 }
 
 struct Queue<C: TypeConfig> {
-    /// The peer host and priority of each outstanding permit.
-    active: Vec<(C::NodeId, Priority)>,
+    /// The peer host of each outstanding permit, and whether it is for a voter.
+    active: Vec<(C::NodeId, bool)>,
     waiters: VecDeque<Waiter<C>>,
 }
 
@@ -79,7 +90,7 @@ struct Waiter<C: TypeConfig> {
 pub(crate) struct Permit<C: TypeConfig> {
     semaphore: Arc<Semaphore<C>>,
     host: C::NodeId,
-    priority: Priority,
+    is_voter: bool,
 }
 
 impl<C: TypeConfig> Default for Queue<C> {
@@ -108,7 +119,7 @@ impl<C: TypeConfig> Semaphore<C> {
             let granted = lock(&self.queue).next();
             let Some(Waiter { host, priority, permit, .. }) = granted else { return };
             // If the waiter has just been cancelled, dropping its permit admits the next one.
-            drop(permit.send(Permit { semaphore: self.clone(), host, priority }));
+            drop(permit.send(Permit { semaphore: self.clone(), host, is_voter: priority.is_voter }));
         }
     }
 }
@@ -116,19 +127,17 @@ impl<C: TypeConfig> Semaphore<C> {
 impl<C: TypeConfig> Queue<C> {
     fn next(&mut self) -> Option<Waiter<C>> {
         self.waiters.retain(|waiter| !waiter.permit.is_canceled());
-        let first = |priority| {
-            self.waiters.iter().position(|waiter| waiter.priority == priority && self.admits(waiter))
-        };
-        let position = first(Priority::Voter).or_else(|| first(Priority::Learner))?;
+        let admitted = self.waiters.iter().enumerate().filter(|(_, waiter)| self.admits(waiter));
+        let (position, _) = admitted.min_by_key(|(_, waiter)| waiter.priority.order())?;
         let granted = self.waiters.remove(position)?;
-        self.active.push((granted.host, granted.priority));
+        self.active.push((granted.host, granted.priority.is_voter));
         Some(granted)
     }
 
     fn admits(&self, Waiter { host, priority, tuning, .. }: &Waiter<C>) -> bool {
         let to_host = || self.active.iter().filter(|(other, _)| other == host);
-        let is_voter = |(_, priority): &(C::NodeId, Priority)| *priority == Priority::Voter;
-        let may_exceed = *priority == Priority::Voter;
+        let is_voter = |(_, is_voter): &(C::NodeId, bool)| *is_voter;
+        let may_exceed = priority.is_voter;
         let (total, with_host) = (self.active.len() as u64, to_host().count() as u64);
         (total < tuning.snapshots_max || may_exceed && !self.active.iter().any(is_voter))
             && (with_host < tuning.snapshots_per_peer_max || may_exceed && !to_host().any(is_voter))
@@ -166,7 +175,7 @@ impl<C: TypeConfig> Drop for Permit<C> {
     fn drop(&mut self) {
         {
             let active = &mut lock(&self.semaphore.queue).active;
-            let position = active.iter().position(|permit| *permit == (self.host, self.priority));
+            let position = active.iter().position(|permit| *permit == (self.host, self.is_voter));
             active.swap_remove(position.expect("a permit is active until it is dropped"));
         }
         self.semaphore.grant();
@@ -183,7 +192,7 @@ mod tests {
     type Acquire = Pin<Box<dyn Future<Output = Permit<U64>>>>;
 
     fn acquire(semaphore: &Arc<Semaphore<U64>>, host: u64) -> Acquire {
-        acquire_as(semaphore, host, Priority::Voter)
+        acquire_as(semaphore, host, Priority::VOTER)
     }
 
     fn acquire_as(semaphore: &Arc<Semaphore<U64>>, host: u64, priority: Priority) -> Acquire {
@@ -225,7 +234,7 @@ mod tests {
     #[test]
     fn voters_go_first_and_one_exceeds_a_limit_that_learners_fill() {
         let semaphore = Throttle::default().sending;
-        let learner = |host| acquire_as(&semaphore, host, Priority::Learner);
+        let learner = |host| acquire_as(&semaphore, host, Priority { is_voter: false, is_needed: None });
         let mut learners = Vec::from([7, 7, 8].map(|host| learner(host).now_or_never().unwrap()));
         let (mut queued, mut second) = (learner(9), acquire(&semaphore, 8));
         assert!(queued.as_mut().now_or_never().is_none());
@@ -236,6 +245,19 @@ mod tests {
         let _second = second.now_or_never().expect("the voter overtakes the queued learner");
         drop(first);
         assert!(queued.now_or_never().is_some());
+    }
+
+    #[test]
+    fn voter_that_a_quorum_has_come_to_need_overtakes_the_other_voters() {
+        let (semaphore, is_needed) = (Throttle::default().sending, Arc::new(AtomicBool::new(false)));
+        let [first, _second] = [0, 1].map(|_| acquire(&semaphore, 7).now_or_never());
+        let priority = Priority { is_voter: true, is_needed: Some(is_needed.clone()) };
+        let mut waiters = [acquire(&semaphore, 7), acquire_as(&semaphore, 7, priority)];
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        is_needed.store(true, Ordering::Relaxed);
+        drop(first);
+        let permits = waiters.each_mut().map(|waiter| waiter.now_or_never());
+        assert_eq!(permits.map(|permit| permit.is_some()), [false, true]);
     }
 
     /// Also covers a waiter that is cancelled after its permit was granted.

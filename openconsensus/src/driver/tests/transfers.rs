@@ -183,7 +183,7 @@ impl Fixture {
             id,
             peer: 1,
             node: (),
-            priority: Priority::Voter,
+            priority: Priority::VOTER,
             term,
             recipient,
             source: Source::Current,

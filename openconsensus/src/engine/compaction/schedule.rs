@@ -34,11 +34,12 @@ impl<C: TypeConfig> Engine<C> {
         self.compaction.next_work = Threshold::NEVER;
         self.compaction.hold.is_limit_in_use = holds_entries || self.snapshots().building.is_some();
         let due = self.schedule_build(now);
-        if due.is_some_and(|due| due <= now) {
+        if self.takes_build_turn(due.is_some_and(|due| due <= now)) {
             self.start_build(now);
             self.timers.stop(Timer::Snapshot);
         } else {
             let review = if holds_entries { self.next_hold_review(now) } else { None };
+            let due = due.filter(|due| now < *due);
             self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).chain(review).min());
         }
         let purged = self.log().purged().index;
@@ -92,9 +93,14 @@ impl<C: TypeConfig> Engine<C> {
         }
         let by_time = config.tuning.snapshot_after_ms.map(|ms| snapshots.since + millis(trigger(Some(ms))));
         let log_bytes = sizes.between(purged, last).saturating_add(next_bytes);
+        let is_automatic =
+            config.snapshot_after_entries.or(config.snapshot_after_bytes).is_some() || by_time.is_some();
+        if last < self.compaction.released && is_automatic {
+            next_index = next_index.min(self.compaction.released);
+        }
         self.compaction.hold.is_limit_in_use |= has_fired;
         // If the log is purged beyond any readable snapshot, a new peer could not catch up.
-        if next_bytes <= bytes || last < purged {
+        if next_bytes <= bytes || next_index <= applied || last < purged {
             return Some(now);
         }
         self.compaction.next_work = Threshold { applied: next_index, log_bytes };

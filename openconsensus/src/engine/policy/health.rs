@@ -50,6 +50,7 @@ impl<C: TypeConfig> Policy<C> {
             let is_stalled =
                 node.snapshots.is_stalled(node.now, node.config) && self.delay_fault(node).is_none();
             self.reported_delay_fault(node)
+                .or(self.host_fault)
                 .or(node.has_diverged.then_some(HealthFault::Diverged))
                 .or(self.has_failed_to_commit(node.now).then_some(HealthFault::CommitSlow))
                 .or(self.is_disk_full.then_some(HealthFault::DiskFull))

@@ -10,8 +10,9 @@ use crate::engine::catch_up::{Baseline, CatchUp};
 use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, ReceivedReport};
 use crate::engine::quiesce::{self, Quiescence};
 use crate::engine::{Dirty, Engine, Input, Role, millis};
+use crate::health::HealthFault;
 use crate::message::{Body, HealthReport, Quiesce};
-use crate::types::{Index, TypeConfig};
+use crate::types::{Index, Payload, TypeConfig};
 
 use super::election::transfer::Origin;
 use super::leader::presence::Presences;
@@ -160,6 +161,19 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine) fn probe_overdue_appends(&mut self) {
         let Some((leader, mut cx)) = self.leading() else { return };
         leader.probe_overdue_appends(&mut cx);
+    }
+
+    /// Causes a call of the store that could stall with `fault`, which an idle node would not make. Only a leader can cause an `apply`.
+    pub(crate) fn probe_store(&mut self, now: Instant, fault: HealthFault) {
+        self.clock.tick(now);
+        if fault == HealthFault::DiskStalled {
+            self.writes.stage_hard_state();
+        } else if self.write_hold().is_none()
+            && let Some((_, mut cx)) = self.leading()
+        {
+            cx.append_one(Payload::Blank);
+        }
+        self.dirty = Dirty::All;
     }
 
     /// Makes the next collection derive all effects.

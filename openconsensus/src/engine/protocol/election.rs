@@ -200,7 +200,8 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         // A witness may have no other successor, and serves no client.
-        let is_unfit = self.has_diverged() && !self.log.membership().is_witness(from);
+        let is_unfit = (self.has_diverged() || self.policy.host_fault.is_some())
+            && !self.log.membership().is_witness(from);
         if self.is_electable(now) && !is_unfit {
             self.campaign_for_votes(now, VoteKind::Transfer);
             if let Role::Candidate(campaign) = &mut self.role {

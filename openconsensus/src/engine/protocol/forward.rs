@@ -64,8 +64,15 @@ impl<C: TypeConfig> Engine<C> {
     /// learn the outcome.
     pub(super) fn forwarding_target(&self) -> Option<C::NodeId> {
         let Role::Follower(Some(LeaderContact { leader, .. })) = self.role else { return None };
-        let is_wanted = self.config.forward_writes && self.log.membership().is_member(self.id);
-        is_wanted.then_some(leader)
+        let is_wanted = self.config.forward_writes || self.always_forwards;
+        (is_wanted && self.log.membership().is_member(self.id)).then_some(leader)
+    }
+
+    /// Like [`step`](Self::step), as if `forward_writes` were on. That setting is for clients, which can go to the leader themselves.
+    pub(crate) fn step_forwarding(&mut self, now: Instant, input: crate::engine::Input<C>) {
+        self.always_forwards = true;
+        self.step(now, input);
+        self.always_forwards = false;
     }
 
     /// Registers a request to forward, and returns its number. It is never retried: without a response this node cannot

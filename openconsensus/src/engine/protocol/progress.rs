@@ -13,6 +13,7 @@ use crate::engine::effects::{LogReadId, SnapshotId};
 use crate::engine::pace::Pace;
 use crate::engine::policy::ReceivedReport;
 use crate::engine::protocol::leader::Context;
+use crate::engine::protocol::replication::credit::Credit;
 use crate::engine::protocol::snapshot::first::FirstSnapshot;
 use crate::engine::{fingerprint, millis};
 use crate::monitoring::metrics::ProgressName;
@@ -91,6 +92,7 @@ pub(in crate::engine) struct Progress {
     pub(in crate::engine) catch_up: Option<CatchUp>,
     /// How promptly the peer acknowledges entries.
     pace: Pace,
+    pub(super) credit: Credit,
 }
 
 fingerprint! { Progress {
@@ -99,8 +101,8 @@ fingerprint! { Progress {
     deadline: not_before, removal_deadline;
     part: liveness, quiescence;
     parts: report, log_read;
-    // These only choose among successors, and postpone membership changes or a repeated read. Only the driver asks for first snapshots.
-    nothing: catch_up, pace, log_read_time, first_snapshot
+    // These only choose among successors, and postpone membership changes or a repeated read. Only the driver asks for first snapshots and credit.
+    nothing: catch_up, pace, log_read_time, first_snapshot, credit
 } }
 
 #[derive(Clone, Debug)]
@@ -244,6 +246,11 @@ impl Progress {
 
     pub(in crate::engine) fn inflight_bytes(&self) -> u64 {
         self.inflight.bytes
+    }
+
+    /// The bytes in flight in the appends that end at `last` or before.
+    pub(super) fn inflight_bytes_upto(&self, last: Index) -> u64 {
+        self.inflight.appends.iter().take_while(|sent| sent.last <= last).map(|sent| sent.bytes).sum()
     }
 
     /// How many bytes of entries the next append may carry, or `None` if replication is paused.

@@ -78,10 +78,9 @@ async fn elections_after_stall(fleet: &Fleet, hung: u64, machines: &[u64]) -> u6
 }
 
 #[test]
-fn one_hung_log_costs_at_most_one_election_per_host() {
+fn one_hung_log_costs_other_groups_no_election() {
     on_hosts(async |fleet| {
-        let elections = elections_after_stall(fleet, 1, &[1, 2]).await;
-        assert!(elections <= 2, "{elections} elections");
+        assert_eq!(elections_after_stall(fleet, 1, &[1, 2]).await, 0);
     });
 }
 

@@ -23,7 +23,8 @@ pub struct PeerHost {
     pub identity: Option<HostIdentity>,
     /// Whether that heartbeat arrived within the election timeout. Hosts that share no group exchange none.
     pub is_alive: bool,
-    /// The fault in that heartbeat: [`DiskStalled`](HealthFault::DiskStalled) while a log write of one of its groups is stalled.
+    /// The fault in that heartbeat: [`DiskStalled`](HealthFault::DiskStalled) or [`ApplyStalled`](HealthFault::ApplyStalled) while such a call
+    /// of one of its groups is stalled, unless a call of another has returned since.
     pub fault: Option<HealthFault>,
     /// Set if it was wiped: the store id that it should have. Replace its replicas, then call
     /// [`Host::expect_store`](crate::Host::expect_store).

@@ -321,7 +321,7 @@ fn send(fixture: &Fixture) -> oneshot::Sender<()> {
         id,
         peer: 3,
         node: (),
-        priority: Priority::Voter,
+        priority: Priority::VOTER,
         term: 1,
         recipient,
         source: Source::Current,
@@ -473,7 +473,7 @@ fn cancelled_transfer_is_reported() {
 fn install_waits_indefinitely_for_permit() {
     let tuning = Tuning { snapshots_max: 1, snapshot_progress_timeout_ms: 100, ..Tuning::default() };
     let fixture = Fixture::new(Config { tuning, ..Config::default() });
-    let other = fixture.shared.throttle.installing.acquire(5, Priority::Voter, tuning).now_or_never();
+    let other = fixture.shared.throttle.installing.acquire(5, Priority::VOTER, tuning).now_or_never();
     let _cancel = fixture.install(eight_bytes(), Some(8));
     fixture.runtime.advance(Duration::from_secs(9));
     fixture.runtime.run();

@@ -118,7 +118,8 @@ impl<C: TypeConfig> Leader<C> {
             // The entries are unreadable, and no snapshot covers them yet. An immediate retry would fail too.
             return progress.back_off(now, cx.config.election_timeout_ms);
         }
-        let Some(window_bytes) = progress.window_bytes(now, cx.config) else { return };
+        let window_bytes = progress.window_bytes(now, cx.config);
+        let Some(window_bytes) = window_bytes.and_then(|bytes| cx.ration(progress, bytes)) else { return };
         // The peer may have advanced and the log may have been truncated since the read began. Send only entries that
         // are still current.
         let entries = entries.slice(next..cx.log.last().index + 1).limit_bytes(window_bytes);
@@ -144,17 +145,27 @@ impl<C: TypeConfig> Context<'_, C> {
             self.send_snapshot(now, peer, progress);
             return false;
         };
-        let entries = match self.log.recent(next, window_bytes) {
+        let bytes_max = self.ration(progress, window_bytes);
+        let entries = match bytes_max.and_then(|bytes_max| self.log.recent(next, bytes_max)) {
             Some(entries) => entries,
             // A probe needs no entries to find out whether `prev` matches.
             None if is_probe => Entries::empty(),
             None => {
-                self.read_for_peer(now, peer, progress, window_bytes);
+                if let Some(bytes_max) = bytes_max {
+                    self.read_for_peer(now, peer, progress, bytes_max);
+                }
                 return false;
             }
         };
         self.append_to(round, peer, progress, prev, entries);
         true
+    }
+
+    /// How much of `window_bytes` the next append may use, or `None` if it waits for [credit](super::credit).
+    #[inline]
+    fn ration(&self, progress: &Progress, window_bytes: u64) -> Option<u64> {
+        let needs_credit = self.rations_catch_up && progress.next() <= self.log.committed();
+        if needs_credit { progress.credit.limit(window_bytes) } else { Some(window_bytes) }
     }
 
     /// Sends an append and records it in `progress`. All appends go through here.
@@ -168,6 +179,7 @@ impl<C: TypeConfig> Context<'_, C> {
     ) {
         let (commit, bytes) = (self.log.committed(), entries.size_bytes());
         progress.on_sent(prev.index + entries.len() as u64, bytes, round);
+        progress.credit.spend(bytes, prev.index + entries.len() as u64);
         progress.commit_sent = progress.commit_sent.max(commit);
         self.counters.sent.bytes += bytes;
         self.send(peer, Body::Append { prev, entries, commit });

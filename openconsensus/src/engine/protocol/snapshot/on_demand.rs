@@ -130,6 +130,12 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.building.as_ref().is_some_and(|building| building.id == id && building.is_flush)
     }
 
+    /// Whether it builds a snapshot, and not only flushes its state.
+    #[inline]
+    pub(crate) fn is_building(&self) -> bool {
+        self.snapshots.building.as_ref().is_some_and(|building| !building.is_flush)
+    }
+
     /// Whether a transfer must first request a snapshot, because none continues the log.
     pub(crate) fn must_build_for_peer(&self) -> bool {
         self.snapshots.on_demand.is_some() && self.snapshots.stored().index < self.log.purged().index

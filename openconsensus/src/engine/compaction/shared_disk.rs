@@ -1,0 +1,68 @@
+//! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a snapshot may be built.
+
+use crate::engine::Engine;
+use crate::types::TypeConfig;
+
+/// Whether an automatic build may begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BuildTurn {
+    /// No host limits builds.
+    Always,
+    NotDue,
+    Awaited,
+    Granted,
+}
+
+impl<C: TypeConfig> Engine<C> {
+    /// The size of the whole log.
+    #[inline]
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log().sizes().all()
+    }
+
+    /// The part of the log that [`release_log`](Self::release_log) could release. The held log has its own limit.
+    pub(crate) fn releasable_bytes(&self) -> u64 {
+        self.log().sizes().between(self.unretained().max(self.compaction.released), self.log().last().index)
+    }
+
+    /// What the next automatic snapshot will write, as far as the latest one shows. A flush counts as nothing.
+    pub(crate) fn build_cost_bytes(&self) -> u64 {
+        if self.snapshots().is_on_demand() { 0 } else { self.snapshots().size_bytes }
+    }
+
+    /// Retains only the latest `keep_bytes` of the present log, and builds a snapshot if the purge needs one.
+    pub(crate) fn release_log(&mut self, keep_bytes: u64) {
+        let upto = self.log().sizes().start_of(keep_bytes, self.log().last().index);
+        self.compaction.released = self.compaction.released.max(upto);
+        self.mark_dirty();
+    }
+
+    /// Makes each automatic build wait for [`grant_build`](Self::grant_build).
+    pub(crate) fn ration_builds(&mut self) {
+        self.compaction.build_turn = BuildTurn::NotDue;
+    }
+
+    #[inline]
+    pub(crate) fn awaits_build_turn(&self) -> bool {
+        self.compaction.build_turn == BuildTurn::Awaited
+    }
+
+    pub(crate) fn grant_build(&mut self) {
+        self.compaction.build_turn = BuildTurn::Granted;
+        self.mark_dirty();
+    }
+
+    /// Whether a build that `is_due` may begin. Otherwise it asks for a turn. A flush needs none, because the groups of one database
+    /// share it, and neither does the only snapshot that a peer could get.
+    pub(super) fn takes_build_turn(&mut self, is_due: bool) -> bool {
+        let turn = self.compaction.build_turn;
+        if turn == BuildTurn::Always {
+            return is_due;
+        }
+        let is_exempt =
+            self.snapshots().is_on_demand() || self.snapshots().last.index < self.log().purged().index;
+        let waits = is_due && !is_exempt && turn != BuildTurn::Granted;
+        self.compaction.build_turn = if waits { BuildTurn::Awaited } else { BuildTurn::NotDue };
+        is_due && !waits
+    }
+}

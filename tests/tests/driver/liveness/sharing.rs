@@ -1,0 +1,208 @@
+//! What the groups of a host share is budgeted and judged once: its disk, its builds, its links and its stalls.
+
+use std::sync::{Arc, Mutex};
+
+use futures::future::join_all;
+use openconsensus::wire::Body;
+use openconsensus::{Config, HealthFault, Raft, ReadError, Tuning};
+use openconsensus_tests::sim_runtime::fleet::StoreCall;
+
+use super::fleet::{Counter, Fleet, Mode, TIMEOUT, ms, simulate};
+
+const MIB: u64 = 1 << 20;
+const STALL_TIMEOUT: std::time::Duration = ms(5000);
+
+fn defaults() -> Config {
+    Config { election_timeout_ms: 500, ..Config::default() }
+}
+
+fn with(config: Config, test: impl AsyncFn(&Fleet)) {
+    simulate(&[Mode::Hosted], config, test);
+}
+
+/// Groups `1..=count`, which host 1 leads.
+async fn groups(fleet: &Fleet, count: u64, voters: &[u64]) -> Vec<Raft<Counter>> {
+    let leaders = join_all((1..=count).map(|group| fleet.bootstrap(group, voters))).await;
+    fleet.quiesced(count).await;
+    leaders
+}
+
+fn led_by(fleet: &Fleet, host: u64) -> usize {
+    fleet
+        .host(host)
+        .nodes()
+        .iter()
+        .filter(|(group, _)| fleet.leader(*group).is_some_and(|it| it.id == host))
+        .count()
+}
+
+fn faults(fleet: &Fleet, host: u64) -> Vec<Option<HealthFault>> {
+    fleet.host(host).nodes().iter().map(|(_, raft)| raft.metrics().health().own().fault).collect()
+}
+
+/// Writes 2 GiB to 16 groups, one after the other, so that most are idle. Returns the most that the logs of host 1 took.
+async fn peak_of_logs(fleet: &Fleet) -> u64 {
+    let (device, mut peak) = (fleet.disks[&1].lock().device.clone(), 0);
+    for leader in groups(fleet, 16, &[1]).await {
+        for _ in 0..8 {
+            leader.write_many(vec![4 * MIB; 4]).await.unwrap();
+            peak = peak.max(device.used_bytes());
+            fleet.world.let_pass(ms(100)).await;
+        }
+    }
+    peak
+}
+
+#[test]
+fn logs_of_busy_and_idle_groups_stay_within_their_budget() {
+    for (has_gauge, budget) in [(true, 256 * MIB), (false, 1536 * MIB)] {
+        with(defaults(), async |fleet| {
+            let device = fleet.disks[&1].lock().device.clone();
+            device.set_capacity(1024 * MIB);
+            if has_gauge {
+                device.add_gauge();
+            }
+            let peak = peak_of_logs(fleet).await;
+            assert!((budget / 2..=budget + 48 * MIB).contains(&peak), "{} MiB", peak / MIB);
+        });
+    }
+}
+
+#[test]
+fn host_whose_logs_fill_its_disk_compacts_them_at_its_start() {
+    with(defaults(), async |fleet| {
+        let device = fleet.disks[&1].lock().device.clone();
+        device.set_capacity(1024 * MIB);
+        for leader in groups(fleet, 16, &[1]).await {
+            leader.write_many(vec![4 * MIB; 16]).await.unwrap();
+        }
+        assert!(1024 * MIB <= device.used_bytes());
+        device.add_gauge();
+        fleet.restart(1).await;
+        fleet.soon("the compaction", || device.used_bytes() <= 256 * MIB).await;
+    });
+}
+
+#[test]
+fn automatic_builds_take_turns_and_a_hung_one_loses_its_turn() {
+    let tuning = Tuning { snapshots_max: 1, ..Tuning::default() };
+    with(Config { snapshot_after_entries: Some(10), tuning, ..defaults() }, async |fleet| {
+        let leaders = groups(fleet, 2, &[1]).await;
+        fleet.disks[&1].lock().device.set_trap(Arc::new(Mutex::new(Some(StoreCall::Build))));
+        for leader in &leaders {
+            leader.write_many(vec![1; 20]).await.unwrap();
+            fleet.world.let_pass(TIMEOUT).await;
+        }
+        let has_built = || 0 < leaders[1].metrics().latest().snapshot.index;
+        fleet.world.let_pass(ms(tuning.snapshot_progress_timeout_ms) - 3 * TIMEOUT).await;
+        assert!(!has_built());
+        fleet.soon("the second build", has_built).await;
+    });
+}
+
+/// Host 3 misses 32 MiB in each of `count` groups.
+async fn leave_behind(fleet: &Fleet, count: u64) {
+    let leaders = groups(fleet, count, &[1, 2, 3]).await;
+    fleet.kill(3);
+    fleet.world.let_pass(4 * TIMEOUT).await;
+    for leader in leaders {
+        leader.write_many(vec![MIB / 4; 128]).await.unwrap();
+    }
+}
+
+#[test]
+fn groups_share_one_window_for_the_catch_up_of_a_host() {
+    with(defaults(), async |fleet| {
+        leave_behind(fleet, 8).await;
+        fleet.restart(3).await;
+        (1..=8).for_each(|group| fleet.replica(group, 3).unwrap().log_faults.slow_down(ms(100)));
+        let has_caught_up = || (1..=8).all(|group| fleet.replica(group, 3).unwrap().count.get() == 128);
+        let is_within_window = || {
+            let in_flight: u64 =
+                (1..=8).map(|group| fleet.leader(group).unwrap().peers[&3].inflight_bytes).sum();
+            assert!(in_flight <= 20 * MIB, "{} MiB", in_flight / MIB);
+            has_caught_up()
+        };
+        fleet.until(40 * TIMEOUT, ms(10), "the catch-up", &is_within_window).await;
+    });
+}
+
+#[test]
+fn replicas_that_acknowledge_nothing_do_not_keep_the_window() {
+    with(defaults(), async |fleet| {
+        leave_behind(fleet, 4).await;
+        let is_open = Arc::new(Mutex::new(false));
+        let admits_last = is_open.clone();
+        fleet.set_filter(move |_, to, message| match (&message.body, message.recipient.group) {
+            (Body::Append { .. }, 4) if to == 3 => *admits_last.lock().unwrap(),
+            _ => true,
+        });
+        fleet.restart(3).await;
+        fleet
+            .soon("the first entries", || {
+                (1..=3).all(|group| 0 < fleet.leader(group).unwrap().peers[&3].inflight_bytes)
+            })
+            .await;
+        (1..=3).for_each(|group| fleet.replica(group, 3).unwrap().log_faults.stall());
+        fleet.world.let_pass(TIMEOUT).await;
+        *is_open.lock().unwrap() = true;
+        let has_caught_up = || fleet.replica(4, 3).unwrap().count.get() == 128;
+        fleet.until(3 * STALL_TIMEOUT, ms(100), "the catch-up of group 4", &has_caught_up).await;
+    });
+}
+
+#[test]
+fn stalled_database_is_known_to_all_groups_and_their_leaders_spread() {
+    with(defaults(), async |fleet| {
+        let first = groups(fleet, 21, &[1, 2, 3]).await.remove(0);
+        let databases = || (1..=21).map(|group| fleet.replica(group, 1).unwrap().apply_faults);
+        databases().for_each(|it| it.stall());
+        fleet.spawn(async move { first.write(1).await });
+        fleet.world.let_pass(STALL_TIMEOUT).await;
+        fleet
+            .soon("the hand-over", || led_by(fleet, 1) == 0 && led_by(fleet, 2) + led_by(fleet, 3) == 21)
+            .await;
+        assert!(led_by(fleet, 2).abs_diff(led_by(fleet, 3)) <= 3, "host 2 leads {}", led_by(fleet, 2));
+        assert_eq!(faults(fleet, 1), [Some(HealthFault::ApplyStalled); 21]);
+        databases().for_each(|it| it.release());
+        fleet.soon("the recovery", || faults(fleet, 1) == [None; 21]).await;
+    });
+}
+
+#[test]
+fn hung_apply_of_one_group_moves_and_blames_no_other() {
+    with(defaults(), async |fleet| {
+        let first = groups(fleet, 8, &[1, 2, 3]).await.remove(0);
+        fleet.replica(1, 1).unwrap().apply_faults.stall();
+        fleet.spawn(async move { first.write(1).await });
+        fleet.world.let_pass(4 * STALL_TIMEOUT).await;
+        assert_eq!((led_by(fleet, 1), &faults(fleet, 1)[1..]), (7, &[None; 7][..]));
+        assert_eq!(fleet.host(2).peers()[&1].fault, None);
+    });
+}
+
+#[test]
+fn host_with_a_stalled_log_gets_no_leadership_and_holds_no_read() {
+    with(defaults(), async |fleet| {
+        let leaders = groups(fleet, 8, &[1, 2, 3]).await;
+        (1..=8).for_each(|group| fleet.replica(group, 3).unwrap().log_faults.stall());
+        leaders[0].write(1).await.unwrap();
+        fleet.world.let_pass(STALL_TIMEOUT).await;
+        fleet.soon("the verdict", || faults(fleet, 3) == [Some(HealthFault::DiskStalled); 8]).await;
+        let read = fleet.within(TIMEOUT, "the read", fleet.live(1, 3).unwrap().read()).await;
+        assert!(matches!(read, Err(ReadError::Behind { .. })), "{read:?}");
+        assert!(fleet.within(TIMEOUT, "the hand-over", fleet.host(1).hand_over(8)).await.is_empty());
+        assert_eq!(led_by(fleet, 2), 8);
+    });
+}
+
+#[test]
+fn hand_over_spreads_and_drain_ends_although_clients_are_not_forwarded() {
+    with(Config { forward_writes: false, ..defaults() }, async |fleet| {
+        groups(fleet, 10, &[1, 2, 3]).await;
+        assert!(fleet.host(1).hand_over(4).await.is_empty());
+        assert_eq!([led_by(fleet, 2), led_by(fleet, 3)], [5, 5]);
+        let left = fleet.host(1).drain(4, 10 * TIMEOUT, |_, _| Some((4, 0))).await;
+        assert!(left.is_empty(), "{left:?}");
+    });
+}
