@@ -73,7 +73,8 @@
 //! # Compression
 //!
 //! With the feature `zstd`, `GrpcNetwork::with_compression` compresses snapshots, and requests of 4 KiB to 4 MiB that hold appends. A
-//! receiver rejects data that expands beyond 4 MiB or its `message_bytes_max`.
+//! receiver rejects data that expands beyond 4 MiB or its `message_bytes_max`. It uses zstd at level 1, which passes over
+//! incompressible data quickly.
 //!
 //! # Security
 //!
@@ -112,7 +113,8 @@
 //! The wrong node at an address fails the TLS handshake or, with a shared node identity, the gRPC handshake. Changed files are
 //! reloaded without a restart, and open connections are verified again periodically. See `Tls`, `TlsConfig` and `TlsStatus`.
 //!
-//! For another transport, such as a tunnel, implement [`Connector`]. [`GrpcService::into_server`] adds the service to any tonic
+//! For another transport, such as a tunnel, implement [`Connector`]. A panic of a connector or resolver counts as a failed connection.
+//! [`GrpcService::into_server`] adds the service to any tonic
 //! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there. This crate sees neither the address
 //! nor the TLS settings of such a server, so it must authenticate its callers itself.
 //!

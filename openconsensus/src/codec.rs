@@ -48,8 +48,21 @@ pub use removed::RemovedField;
 /// Each `encode_*` method appends to `out`, and each `decode_*` method consumes all of `bytes`. Decoders see untrusted input: they
 /// return an error for invalid bytes, never panic, and allocate little more than the input's size.
 ///
-/// Implement the methods for commands, responses, node ids and nodes. The library encodes its own types around them: see
-/// [`ByteForm`](crate::ByteForm) and [the guide](crate::guide::serialization#a-codec-without-serde).
+/// [The guide](crate::guide::serialization#choosing-a-codec) compares the supplied codecs.
+///
+/// # A codec of your own
+///
+/// Implement [`NAME`](Self::NAME), and a pair of methods for each of commands, responses, node ids and nodes. The library encodes its own
+/// types around them, in their [`ByteForm`](crate::ByteForm), and needs no Cargo feature for that. Test the codec with `check_codec` of the
+/// [conformance suites](crate::guide::testing#conformance-suites).
+///
+/// * **Limit the size that the decoder allocates**, as with bincode. Otherwise a corrupt length can abort the process, and `check_codec` then
+///   ends without a report.
+/// * **Override [`read_back_command`](Self::read_back_command)**, and compare the decoded command with the original. The library cannot compare
+///   commands without serde, so by default a codec that drops a field of a command makes every node apply the altered command.
+/// * **Keep the defaults of [`encode_membership`](Self::encode_membership) and [`decode_membership`](Self::decode_membership).** A membership
+///   also holds the cluster id, store ids, outgoing voters and zones, which `Membership::new` cannot restore. But if your codec overrides
+///   these two methods and has stored data, keep the overrides: the defaults do not read that data.
 pub trait EntryCodec<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// The name and version of the encoding. Codecs with the same name must be interchangeable: bytes that one has encoded are reused
     /// for the other.

@@ -20,7 +20,7 @@ pub use unstable::UnstableSettings;
 settings! {
     /// A node's timeouts and limits. Advanced settings are in [`tuning`](Self::tuning).
     ///
-    /// The defaults suit one data centre. Use the same values on all nodes; [the guide](crate::guide::settings) explains how
+    /// The defaults suit one data centre. Use the same values on all nodes; [the guide](crate::guide::sizing) explains how
     /// to choose them. [`Raft::reconfigure`](crate::Raft::reconfigure) changes them at run time.
     ///
     /// Build it with `..Config::default()`, and a [`Tuning`] likewise, because any release may add fields.
@@ -40,6 +40,8 @@ settings! {
         /// The minimum election timeout. A follower that hears from no leader campaigns after a random time between this
         /// and [`election_timeout_ms_max`](crate::Tuning::election_timeout_ms_max) (Raft paper, 5.2). A node that has heard
         /// from its leader within this time rejects vote requests (thesis 4.2.3).
+        ///
+        /// See [how to choose it](crate::guide::sizing#elections-and-timeouts).
         #[default(150)]
         #[allowed(10..=600_000, "shorter is below timer resolution, and longer makes failover slow")]
         pub election_timeout_ms: u64,
@@ -47,7 +49,10 @@ settings! {
         /// rates in parts per million. With `None`, every linearizable read needs a heartbeat round.
         ///
         /// **If clocks drift by more, lease reads may be stale.** Typical clocks drift by less than 200 ppm and are slewed
-        /// by at most 500 ppm.
+        /// by at most 500 ppm, so 1000 suits them.
+        ///
+        /// The leader shortens its lease by that drift, and by a sixteenth of `election_timeout_ms` for suspensions that are too short to
+        /// detect. With 150 ms and 1000 ppm, a lease ends about 140 ms after the heartbeat was sent, unless later heartbeats extend it.
         ///
         /// A restarted node does not vote for `election_timeout_ms`, or for its previous value if that is longer. It also waits if the
         /// restart has disabled leases.
@@ -64,7 +69,7 @@ settings! {
         #[default(64 * MIB)]
         #[allowed(KIB..=TIB, MEMORY)]
         pub uncommitted_bytes_max: u64,
-        /// The maximum size of a command.
+        /// The maximum size of a command. Large commands delay later ones.
         #[default(4 * MIB)]
         #[allowed(1..=config.uncommitted_bytes_max, "a command larger than the write budget could never be admitted")]
         pub command_bytes_max: u64,
@@ -125,14 +130,15 @@ settings! {
             "a follower must be able to lose a heartbeat without starting an election"
         )]
         pub heartbeat_interval_ms: Option<u64>,
-        /// Whether a node checks that it could win before raising its term (thesis 9.6).
+        /// Whether a node checks that it could win before raising its term (thesis 9.6). Without that, the election timeout must also
+        /// cover two fsyncs.
         #[default(true)]
         pub pre_vote: bool,
         /// Whether a leader steps down after `election_timeout_ms_max` without contact with a quorum (thesis 6.2).
         /// Otherwise a partitioned leader keeps its clients waiting, and nodes that still hear it cannot elect another.
         #[default(true)]
         pub check_quorum: bool,
-        /// A leader steps down when one log write takes longer than this. Until the write completes, a node neither
+        /// The stall timeout. A leader steps down when one log write takes longer than this. Until the write completes, a node neither
         /// campaigns nor acknowledges heartbeats.
         ///
         /// A leader also asks another voter to take over when it has uncommitted entries and no quorum has made progress
@@ -170,12 +176,13 @@ settings! {
         #[default(256)]
         #[allowed(1..=1_000_000, MEMORY)]
         pub inflight_appends_max: u64,
-        /// The maximum unacknowledged bytes per peer.
+        /// The maximum unacknowledged bytes per peer. Raise it for a long round trip, together with
+        /// [the network's window](crate::guide::sizing#networks).
         #[default(16 * MIB)]
         #[allowed(config.tuning.append_bytes_max..=TIB, MEMORY)]
         pub inflight_bytes_max: u64,
         /// The size of the cache of recent durable entries. Entries that are not yet durable are kept in addition. A node on a
-        /// [`Host`](crate::Host) caches only what its state machine or a peer still needs.
+        /// [`Host`](crate::Host) caches only what its state machine or a peer still needs. Raise it if the counter `catch_up_reads` grows.
         #[default(32 * MIB)]
         #[allowed(0..=TIB, MEMORY)]
         pub tail_bytes_max: u64,
@@ -210,7 +217,7 @@ settings! {
         #[default(1_000_000)]
         #[allowed(config.log_keep_entries..=u64::MAX, "it cannot be less than the entries that are always retained")]
         pub log_hold_entries_max: u64,
-        /// Limits the [log that slow nodes keep on this disk](crate::guide::disk#the-held-log), for a node or for all nodes of a
+        /// Limits the [log that slow nodes keep on this disk](crate::guide::sizing#the-held-log), for a node or for all nodes of a
         /// [`Host`](crate::Host) together. [`u64::MAX`] means no limit.
         ///
         /// A voter retains at most this much for lagging or absent peers, in addition to `log_keep_bytes`. A follower whose apply lags
@@ -219,7 +226,8 @@ settings! {
         ///
         /// `None` means a quarter of the sum of the held bytes and the [free space](crate::RaftLogStorage::free_space). If the log does
         /// not report that, it means four times the larger of [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and
-        /// `log_keep_bytes`. Of that, absent peers get at most `log_keep_bytes`.
+        /// `log_keep_bytes`. The log for an absent member, and whatever a follower holds for another node, then get at most `log_keep_bytes` of
+        /// that. They are only an optimisation, because the peer could get a snapshot, so a node keeps them only in space that it knows to be spare.
         #[default(None)]
         pub log_hold_bytes_max: Option<u64>,
         /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An
@@ -230,11 +238,14 @@ settings! {
         /// How long the leader waits for the response to a snapshot after its last byte. It then probes the peer, and waits again if
         /// that is still installing. Otherwise the transfer fails. A node also reports a fault once a build or flush has taken
         /// this long, or an install has read no data for this long.
+        ///
+        /// A node cannot tell a slow snapshot call from one that hangs, so raise this if a healthy build, flush or `current_snapshot` takes
+        /// longer. On a [`Host`](crate::Host), a peer whose `apply` stalls for this long counts as [absent](crate::guide::sizing#the-held-log).
         #[default(300_000)]
         #[allowed(100..=86_400_000, TIMEOUT)]
         pub snapshot_install_timeout_ms: u64,
         /// The maximum concurrent snapshot sends, and separately installs, per node or [`Host`](crate::Host). Voters go first, and
-        /// one may exceed a limit that learners alone fill.
+        /// one may exceed a limit that learners alone fill. Lower it for slow disks.
         #[default(8)]
         #[allowed(1..=1000, TRANSFERS)]
         pub snapshots_max: u64,
@@ -321,8 +332,14 @@ impl Config {
         self.tuning.heartbeat_interval_ms.unwrap_or(self.election_timeout_ms / 5)
     }
 
-    /// The [start wait](crate::guide::identity#the-start-wait) of a standalone node whose network has this
+    /// The [start wait](crate::guide::membership#the-start-wait) of a standalone node whose network has this
     /// [`reconnect_delay`](crate::RaftNetwork::reconnect_delay).
+    ///
+    /// It is the longer of that delay and three maximum election timeouts, for which a former leader may be silent, plus one such timeout and a
+    /// heartbeat interval. With an election timeout of 1 s, that makes 8.2 s.
+    ///
+    /// On a [`Host`](crate::Host), a maximum election timeout is added to the network's delay, and the wait counts from the return of
+    /// `Host::start`. A group that is opened later waits only if a leader has just called it there.
     pub fn start_wait(&self, reconnect_delay: Duration) -> Duration {
         // A leader that has lost its quorum with this node is silent until it campaigns, after two timeouts more than others.
         let silence = reconnect_delay.max(Duration::from_millis(3 * self.election_timeout_ms_max()));

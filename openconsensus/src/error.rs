@@ -19,24 +19,36 @@ pub use panic::panic_message;
 pub(crate) use panic::panic_text;
 
 /// The node has stopped and must be restarted. Later calls that reach the node return the same value.
+///
+/// [`RaftMetrics::fatal`](crate::RaftMetrics::fatal) shows it, and [`Raft::stopped`](crate::Raft::stopped) waits for it. The other nodes
+/// continue if they have a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Fatal {
-    /// The node was shut down, or its last handle was dropped.
+    /// The node was shut down, its last handle was dropped, or the executor dropped one of its tasks.
     #[error("the node has been shut down")]
     Stopped,
-    /// The log storage failed. A write in flight may or may not be durable.
+    /// The log storage failed, for example on a full or faulty disk. A write in flight may or may not be durable.
+    ///
+    /// Fix the cause, and restart from the same store. If the data is lost or corrupt,
+    /// [replace the node](crate::guide::membership#replacing-a-node). If a newer program wrote it, upgrade.
     #[error("log storage failed: {0}")]
     LogStorage(AnyError),
-    /// The state machine failed.
+    /// The state machine failed or broke its contract, or this build lacks the schema version of an entry or snapshot.
+    ///
+    /// Proceed as for [`LogStorage`](Self::LogStorage), but in two cases keep the node's data and do not replace it. If one command fails on every
+    /// node after every restart, [correct `apply`](crate::guide::state_machine#when-apply-fails). If the build lacks a schema version, run a newer one.
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
     /// A task of the node panicked, from a bug in this crate or in a trait implementation. A panic in `apply` names the entry.
+    ///
+    /// In that case, keep the data and [correct `apply`](crate::guide::state_machine#when-apply-fails). Otherwise report the bug, and restart. If it
+    /// recurs at once, keep the directory for diagnosis, and replace the node.
     #[error("the node panicked: {0}")]
     Panicked(String),
     /// The leader contradicts an entry that is committed here. Other nodes have lost data, and this one may have the only copy of
-    /// acknowledged writes, so keep its stores. See [the guide](crate::guide::failures#conflicting-histories).
+    /// acknowledged writes, so keep its stores and leave it stopped. See [the guide](crate::guide::failures#conflicting-histories).
     #[error("{0}")]
     HistoryConflict(String),
 }
@@ -114,7 +126,7 @@ fn entry_or(log_id: &LogId, what: &str) -> String {
     if *log_id == LogId::ZERO { what.into() } else { format!("entry {log_id}") }
 }
 
-/// An error from [`Raft::start`](crate::Raft::start).
+/// An error from [`Raft::start`](crate::Raft::start). The stores are closed, and no message was sent.
 #[derive(Clone, Debug, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -122,25 +134,32 @@ pub enum StartError {
     /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The log storage could not be read.
+    /// The log could not be loaded, read, or purged up to an installed snapshot. Check the disk, the permissions, and whether another process
+    /// uses the store.
     #[error("log storage failed: {0}")]
     LogStorage(AnyError),
-    /// The state machine could not be read.
+    /// The state could not be read, or restored from its snapshot. Check the same as for [`LogStorage`](Self::LogStorage).
     #[error("state machine failed: {0}")]
     StateMachine(AnyError),
-    /// The stores are corrupt: entries or state are missing or inconsistent. Keep them. While the other nodes have a quorum,
+    /// The stores are corrupt: entries or state are missing or inconsistent. The usual causes are a partial restore, mixed-up files, or a
+    /// disk that ignored fsync. Keep the stores, and never delete files to make the node start. While the other nodes have a quorum,
     /// replace the node under a new id, or [remove it and add it again](crate::guide::membership#reusing-a-node-id).
     #[error("the stored state is corrupt: {0}")]
     #[doc(alias = "Corrupt")]
     Damaged(String),
-    /// The stores are intact, but a newer or different program wrote them. Keep them, and run that program.
+    /// The stores are intact, but a newer or different program wrote them: their format, codec or schema version is not supported,
+    /// or a witness is started as a full replica or the reverse. Keep them, and run that program.
+    ///
     /// Or a codec drops fields of the membership. Keep the stores, and correct the codec.
     #[error("this program cannot read the stored state: {0}")]
     Incompatible(String),
     /// The stores or the network belong to another node or host. The data is intact: correct the id or the data directory.
+    ///
+    /// A node gets this error only once its membership has another node. Before that, a mismatch at most logs `raft.owner_mismatch`.
     #[error("{0}: the data is intact; use the same id for the node, its stores and its network")]
     WrongId(String),
     /// The log is empty, and the state machine has data that no cluster of this library wrote. The data is intact.
+    /// [Import it](crate::import_cluster) on one node, and start the others empty.
     #[error(
         "the state machine has data up to entry {applied}, which has not been imported: call `import_cluster` on one node. \
          If another node has imported it, start this one with an empty state machine"
@@ -151,7 +170,7 @@ pub enum StartError {
         applied: LogId,
     },
     /// The node has served as a sole voter, and has stopped for a [conflict of histories](Fatal::history_conflict). Its stores are
-    /// intact, and may have the only copy of acknowledged writes.
+    /// intact, and may have the only copy of acknowledged writes. [Choose a history](crate::guide::failures#conflicting-histories).
     #[error("{0}")]
     HistoryConflict(String),
 }
@@ -177,6 +196,7 @@ pub enum OpenError<C: TypeConfig> {
         present: C::NodeId,
     },
     /// The node was removed from this host, and would come back empty. See [`Groups::was_removed`](crate::Groups::was_removed).
+    /// Use a new node or group id. To restore the group, first create its stores with [`Groups::open`](crate::Groups::open).
     #[error(
         "node {id} was removed from this host: use a new node or group id, or first create its stores with `Groups::open`, as a restore does"
     )]
@@ -203,16 +223,18 @@ pub enum OpenError<C: TypeConfig> {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub enum RepairError {
-    /// The stores are empty. Use another survivor's, or [`initialize`](crate::Raft::initialize) a new cluster.
+    /// The stores are empty. Use another survivor's or a backup, or [`initialize`](crate::Raft::initialize) a new cluster.
+    /// For data that no cluster wrote, use [`import_cluster`](crate::import_cluster).
     #[error("the stores are empty: there is nothing to recover")]
     Empty,
-    /// The restore target is not empty. Nothing changed.
+    /// The restore target is not empty. Nothing changed. Use empty stores.
     #[error("the stores have entries up to {last}: restore into empty ones")]
     NotEmpty {
         /// Its last entry.
         last: LogId,
     },
-    /// The term in [`RepairOptions::after_term`](crate::RepairOptions::after_term) is too high. Nothing changed.
+    /// The term in [`RepairOptions::after_term`](crate::RepairOptions::after_term), or that of an imported state, is so high that empty
+    /// nodes could not join. Nothing changed. Pass the term of a fencing token, not the whole token.
     #[error("cannot start after term {term}: empty nodes could not join; allowed: 0 to {max}")]
     TermTooHigh {
         /// The requested term.
@@ -220,10 +242,11 @@ pub enum RepairError {
         /// The highest allowed one.
         max: u64,
     },
-    /// The stores or the backup are unreadable, unwritable or corrupt.
+    /// The stores or the backup are unreadable, unwritable or corrupt. Fix the cause, and start over with a fresh copy.
     #[error(transparent)]
     Stores(#[from] StartError),
-    /// The stores to import have log entries or a membership. Nothing changed.
+    /// The stores to import have log entries or a membership. Nothing changed. Start the node on them. If the membership is
+    /// another library's, let the state machine return the default one instead.
     #[error(
         "the stores belong to a cluster, and have entries up to {last}: if they are intact, start the node on them; \
          an import needs an empty log and an empty membership"
@@ -241,7 +264,7 @@ pub enum RepairError {
         /// The id of that node.
         founder: String,
     },
-    /// The list of a restore lacks this node. Nothing changed.
+    /// The list of a restore lacks this node. Nothing changed. Pass all nodes of the new cluster.
     #[error("the list does not name node {id}: pass all nodes of the new cluster to `restore_cluster`")]
     NotAMember {
         /// This node's id.
@@ -265,6 +288,8 @@ pub struct ConfigError {
 }
 
 /// A failed write. Only with `Unknown` can this attempt have been applied, now or later.
+///
+/// [`is_retryable`](Self::is_retryable) and [`may_be_applied`](Self::may_be_applied) classify the variants, also those of later releases.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -276,14 +301,17 @@ pub struct ConfigError {
 )]
 #[non_exhaustive]
 pub enum WriteError<C: TypeConfig> {
-    /// Never appended: no leader is known, forwarding is off, this node is a witness or was removed, or
-    /// leadership is being transferred. Retry on `leader`, or shortly.
+    /// Never appended: no leader is known, forwarding is off, this node is a witness, uninitialized or not a member, or
+    /// leadership is being transferred. Retry on `leader`. If that is `None`, wait for about the maximum election timeout.
+    ///
+    /// A witness has no state machine to compute the response, and a removed node would not learn the outcome. So neither forwards writes, even
+    /// if it knows the leader.
     #[error("not the leader; {}", hint(leader))]
     NotLeader {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// Never appended: the command is larger than the limit. Send it in parts, or raise the limit.
+    /// Never appended: the command is larger than the limit. Send it in parts, or raise the limit on all nodes.
     #[error(
         "the command has {bytes} bytes, the limit command_bytes_max is {limit} (capped by the network's message_bytes_max)"
     )]
@@ -307,8 +335,8 @@ pub enum WriteError<C: TypeConfig> {
         /// [`Config::uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max).
         limit: u64,
     },
-    /// Never appended: a leadership transfer or bootstrap is in progress, or a quiesced node has yet to hear from its
-    /// leader. Retry shortly. A write that is willing to wait gets it only if that lasts longer than the stall timeout.
+    /// Never appended: a leadership transfer, a bootstrap or a sole voter's first election is in progress, or a quiesced node has yet to
+    /// hear from its leader. Retry shortly. A write that is willing to wait gets it only if that lasts longer than the stall timeout.
     #[error("leadership transfer or cluster bootstrap in progress; retry shortly")]
     Transferring,
     /// Never appended: the [precondition](crate::Condition) failed. Read the state again.
@@ -331,17 +359,17 @@ pub enum WriteError<C: TypeConfig> {
     #[error("session expired: this request did not apply the command")]
     #[doc(alias = "SessionExpired")]
     SessionOver,
-    /// Never appended: the state machine does not store [`sessions`](crate::RaftStateMachine::sessions).
+    /// Never appended: the state machine does not store [`sessions`](crate::RaftStateMachine::sessions). Store them, or write without one.
     #[error("the state machine does not store sessions")]
     NoSessions,
     /// The write may or may not commit, now or later. A retry can apply it twice, unless it is in a
-    /// [session](crate::Sessions).
+    /// [session](crate::Sessions). Without one, [check the state](crate::guide::writes#unknown-outcomes).
     #[error("outcome unknown: {} may or may not be committed", entry_or(log_id, "the write"))]
     Unknown {
         /// The first undecided entry, or [`LogId::ZERO`] for a forwarded write whose position is unknown.
         log_id: LogId,
     },
-    /// The node has stopped. The write was not appended.
+    /// The node has stopped. The write was not appended. Retry on another node.
     #[error(transparent)]
     Fatal(#[from] Fatal),
     /// Never appended: the codec cannot encode the command, or would decode it as a different one. Change the type or the codec.
@@ -350,8 +378,8 @@ pub enum WriteError<C: TypeConfig> {
         /// The codec, and what went wrong.
         reason: String,
     },
-    /// Never appended: not every member is known to support the command's [schema version](TypeConfig::command_version). Retry when the
-    /// upgrade is complete, or write an older command.
+    /// Never appended: not every member is known to support the command's [schema version](TypeConfig::command_version). Upgrade, start
+    /// or remove the member that `reason` names, or write an older command.
     #[error("the command needs schema version {version}, but {reason}")]
     SchemaUnsupported {
         /// The version of the command.
@@ -366,7 +394,7 @@ pub enum WriteError<C: TypeConfig> {
         reason: String,
     },
     /// Never applied: a [`Session`](crate::Session) cannot write through this node, which is a witness, was removed or has lost its data.
-    /// Any write gets this on a node that has [diverged](crate::guide::comparing#when-replicas-differ). Write at another node.
+    /// Any write gets this on a node that has [diverged](crate::guide::failures#when-replicas-differ). Write at another node.
     #[error("{reason}; write at the leader{} or another member", node_in_brackets(leader))]
     WrongNode {
         /// Which of those applies.
@@ -393,7 +421,7 @@ impl<C: TypeConfig> WriteError<C> {
         matches!(self, Self::Unknown { .. })
     }
 
-    /// Whether the write was not applied, and the same call is worth [repeating](crate::guide::errors#retrying-without-a-session) after a
+    /// Whether the write was not applied, and the same call is worth [repeating](crate::guide::writes#retrying-without-a-session) after a
     /// pause: the cause is in the cluster's present state, not in the call.
     ///
     /// That includes [`NotLeader`](Self::NotLeader), which lasts on a node that cannot forward writes. So follow its hint, or limit the retries.
@@ -435,7 +463,7 @@ fn node_in_brackets<C: TypeConfig>(leader: &Option<LeaderHint<C>>) -> String {
 #[non_exhaustive]
 pub enum ReadError<C: TypeConfig> {
     /// No leader has confirmed the read within `read_timeout_ms`: there is none, or it cannot reach a quorum, or this
-    /// node cannot reach it.
+    /// node cannot reach it. Try another node. If all fail, the cluster has no quorum.
     #[error("no leader confirmed the read in time; {}", hint(leader))]
     NotConfirmed {
         /// The leader this node knows of.
@@ -456,7 +484,7 @@ pub enum ReadError<C: TypeConfig> {
     /// This node is a [witness](crate::Witness). Read at another node.
     #[error("this node is a witness, which has no state; read at another node")]
     Witness,
-    /// A [comparison](crate::guide::comparing#when-replicas-differ) has found this node's state to differ. Read at another node.
+    /// A [comparison](crate::guide::failures#when-replicas-differ) has found this node's state to differ. Read at another node.
     #[error("this node's state differs from that of other replicas; read at another node")]
     Diverged,
 }
@@ -473,7 +501,7 @@ pub enum ReadError<C: TypeConfig> {
 )]
 #[non_exhaustive]
 pub enum InitializeError<C: TypeConfig> {
-    /// The node already has a log, or follows a leader: it belongs to a cluster.
+    /// The node already has a log, or follows a leader: it belongs to a cluster. Ignore this error if you initialize at every start.
     #[error("already initialized: {}; it belongs to a cluster, add nodes to that", membership_evidence(*last))]
     AlreadyInitialized {
         /// Its last entry; [`LogId::ZERO`] when it follows a leader and has none yet.
@@ -482,13 +510,13 @@ pub enum InitializeError<C: TypeConfig> {
     /// The membership names no voter.
     #[error("the membership is empty: name at least one voter, this node among them")]
     Empty,
-    /// The membership does not include this node.
+    /// The membership does not include this node. Call `initialize` on a listed node.
     #[error("node {id} is not in the membership: initialize on one of its voters")]
     NotAMember {
         /// This node.
         id: C::NodeId,
     },
-    /// One of the nodes cannot become a member.
+    /// One of the nodes cannot become a member, or a cluster is calling this one. Fix the cause, and retry.
     #[error(transparent)]
     Join(JoinError<C>),
     /// The cluster exists, but some nodes are not voters yet. Start any that are down. They are promoted once they
@@ -501,7 +529,7 @@ pub enum InitializeError<C: TypeConfig> {
         /// The nodes that are not voters yet.
         missing: BTreeSet<C::NodeId>,
     },
-    /// The node stopped, and the outcome is unknown. Restart it and retry.
+    /// The node stopped, and the outcome is unknown. Restart it and retry with the same nodes.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
@@ -522,7 +550,7 @@ pub enum ForgetLeaderError {
     /// This node is the leader. Use [`transfer_leadership`](crate::Raft::transfer_leadership).
     #[error("this node is the leader; transfer leadership instead")]
     Leading,
-    /// Leases are enabled, and forgetting the leader could break its lease.
+    /// Leases are enabled, and forgetting the leader could break its lease. Wait for the election timeout instead.
     #[error("leases are configured: forgetting the leader could break its lease")]
     Leases,
     /// The node has stopped.
@@ -548,8 +576,8 @@ pub enum SnapshotError {
     /// The node has stopped.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// Only from [`open_snapshot`](crate::Raft::open_snapshot): a [comparison](crate::guide::comparing#when-replicas-differ) has found
-    /// this node's state to differ.
+    /// Only from [`open_snapshot`](crate::Raft::open_snapshot): a [comparison](crate::guide::failures#when-replicas-differ) has found
+    /// this node's state to differ. Back up another node, or clear the verdict.
     #[error(
         "this node's state differs from that of other replicas; back up another node, or clear the verdict to keep this state"
     )]

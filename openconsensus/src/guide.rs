@@ -19,12 +19,8 @@ macro_rules! chapters {
 
 chapters! {
     choosing openraft
-    getting_started own_state_machine own_log own_transport existing_data
-    state_machine large_state rocksdb serialization writes reads time groups log_storage network testing
-    supplied_disk embedding
-    membership zones disk upgrades assumptions failures recovery health observing comparing costs
-    first_service service stores clients python service_testing changing
-    deploying operating service_membership autopilot tls service_recovery service_monitoring
-    commands settings limits errors names faq glossary
-    engine driver durability identity sessions multi_raft discovery compatibility verification benchmarks
+    getting_started own_state_machine own_log existing_data
+    state_machine supplied_stores serialization writes reads groups custom_parts testing
+    membership zones sizing assumptions failures health upgrades
+    names performance glossary
 }

@@ -21,7 +21,7 @@ pub enum HealthFault {
     /// It has not responded to the leader for the maximum election timeout, or the network reports it unreachable.
     Unreachable,
     /// It was wiped, has lost the end of its log, or started from an old copy. The leader reports this, and so does
-    /// [the node itself](crate::guide::identity#noticing-a-data-loss).
+    /// [the node itself](crate::guide::membership#noticing-a-data-loss).
     DataLost,
     /// A node of another cluster responds at its address.
     WrongAddress,
@@ -55,7 +55,7 @@ pub enum HealthFault {
     SnapshotStalled,
     /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
     InstallStalled,
-    /// A [comparison](crate::guide::comparing#when-replicas-differ) has found its state to differ, so it serves no reads. Its leader
+    /// A [comparison](crate::guide::failures#when-replicas-differ) has found its state to differ, so it serves no reads. Its leader
     /// sees this only if a majority has another state.
     Diverged,
     /// It is the only voter of its cluster, and another cluster has called it as a member within ten maximum election timeouts. It may

@@ -65,11 +65,20 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 ///
 /// A host is identified by a node id, and [`TypeConfig::host`] maps nodes to hosts.
 ///
-/// Cheap to clone and usable from [any task, thread or executor](crate::guide::network#calling-from-other-threads).
-/// Dropping the last clone stops all nodes that have no other handle, once no open or removal is in progress. Every call is safe to
-/// [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls).
+/// Cheap to clone and usable from [any task, thread or executor](crate::guide::custom_parts#calling-from-other-threads).
+/// Dropping the last clone stops all nodes that have no other handle, once no open or removal is in progress.
 ///
 /// See [the guide](crate::guide::groups), including its [known limitations](crate::guide::groups#known-limitations).
+///
+/// # Cancelling and repeating calls
+///
+/// Every call is safe to cancel and to repeat. `start` and `shutdown` then behave like [those of a node](Raft#cancelling-and-repeating-calls).
+///
+/// | call | after it is cancelled | when it is repeated |
+/// | --- | --- | --- |
+/// | `open` | The node starts | It returns the same node. After a `remove`, it creates an empty one |
+/// | `remove` | The node may be stopped with its stores intact. A deletion that has begun finishes | It waits for the earlier call, and deletes what is left of that node |
+/// | `drain` | Replacements continue | It waits for them, whatever `successor` returns |
 #[doc(alias = "MultiRaft", alias = "Multi-Raft")]
 pub struct Host<C: TypeConfig> {
     inner: Arc<Inner<C>>,
@@ -118,7 +127,8 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// One hung store must not keep the other groups from serving. So if a node runs, and no further one has opened for six
     /// [stall timeouts](crate::Tuning::write_stall_timeout_ms), the call returns. The remaining nodes start once their stores
-    /// respond, and `open` waits for that.
+    /// respond. Until then [`get`](Self::get) returns `None`, and `open` waits. After one stall timeout, the call logs `raft.host.waiting`
+    /// with the group.
     ///
     /// All nodes use `config`. With thousands of groups, use an election timeout of 500 ms or more, since a host
     /// failure starts many elections at once.

@@ -6,19 +6,18 @@
 //!
 //! | trait | supplied by | your own |
 //! | --- | --- | --- |
-//! | [`RaftStateMachine`] | `openconsensus-snapshot-store`, `-redb`, `-fjall` and [`-rocksdb`](guide::rocksdb), around your `apply` | [tutorial, step 2](guide::own_state_machine) |
+//! | [`RaftStateMachine`] | `openconsensus-snapshot-store`, `-redb`, `-fjall` and [`-rocksdb`](guide::supplied_stores#rocksdb), around your `apply` | [tutorial, step 2](guide::own_state_machine) |
 //! | [`RaftLogStorage`] | `openconsensus-wal`, which each of those opens for you | [tutorial, step 3](guide::own_log) |
-//! | [`RaftNetwork`] | `openconsensus-network-grpc` | [tutorial, step 4](guide::own_transport), with [`ByteTransport`] |
+//! | [`RaftNetwork`] | `openconsensus-network-grpc` | [tutorial, step 3](guide::own_log#the-transport), with [`ByteTransport`] |
 //!
-//! Start with the [tutorial](guide::getting_started). The [`guide`] also has a [FAQ](guide::faq), and a
-//! [glossary](guide::glossary) that maps standard Raft terms to this API.
+//! Start with the [tutorial](guide::getting_started). The [`guide`] also has a [glossary](guide::glossary).
 //!
 //! # The recommended way for each job
 //!
 //! | job | use |
 //! | --- | --- |
-//! | Change a setting | A [`Config`]: `Config { election_timeout_ms: 500, ..Config::default() }`. See [Settings](guide::settings) |
-//! | Open the stores | One call, which returns the log and the state machine: [that of your store](guide::state_machine#opening-a-supplied-store) |
+//! | Change a setting | A [`Config`]: `Config { election_timeout_ms: 500, ..Config::default() }`. See [Sizing](guide::sizing) |
+//! | Open the stores | One call, which returns the log and the state machine: [that of your store](guide::supplied_stores#opening-a-supplied-store) |
 //! | Encode commands | `MessagePackCodec` |
 //! | Create a cluster | [`Raft::initialize`], or [`import_cluster`] if there is data already |
 //! | Write | [`Session::write`], on a [`Raft::session`]. It retries, and applies the command exactly once. [The other calls](guide::writes#which-call) are for special needs |
@@ -51,7 +50,7 @@
 //!
 //! [`Host`] runs many groups in one process (Multi-Raft). The sans-I/O [`engine`] is also usable on its own.
 //! [`monitoring`] has the details of a node's metrics, and [`wire`] the messages between nodes.
-//! The crate `openconsensus-service` is a [short cut](guide::first_service) to a complete server.
+//! The crate `openconsensus-service` is a short cut to a complete server, and has its own manual.
 //!
 //! # Features
 //!

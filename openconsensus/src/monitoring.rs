@@ -1,7 +1,7 @@
 //! The parts of [`RaftMetrics`](crate::RaftMetrics) and [`Health`](crate::Health): counters, histograms and the
 //! state of each peer.
 //!
-//! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::observing) says what to watch.
+//! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::health#alerts) says what to watch.
 
 pub(crate) mod leadership;
 pub(crate) mod metrics;

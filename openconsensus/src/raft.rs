@@ -37,13 +37,31 @@ pub use watch::MetricsWatch;
 /// The handle of a Raft node. Applications use it to write, read, administer and monitor, and networks use it to
 /// deliver messages.
 ///
-/// Cheap to clone and usable from [any task, thread or executor](crate::guide::network#calling-from-other-threads).
+/// Cheap to clone and usable from [any task, thread or executor](crate::guide::custom_parts#calling-from-other-threads).
 /// Dropping the last clone stops the node, like [`shutdown`](Self::shutdown)
-/// but without waiting. Every call is safe to [cancel and to repeat](crate::guide::errors#cancelling-and-repeating-calls),
-/// but a cancelled one may still take effect.
+/// but without waiting.
 ///
-/// See the guide on [writes](crate::guide::writes), [reads](crate::guide::reads),
-/// [membership](crate::guide::membership) and [errors](crate::guide::errors).
+/// See the guide on [writes](crate::guide::writes), [reads](crate::guide::reads) and [membership](crate::guide::membership).
+///
+/// # Errors
+///
+/// Each call has its own error type, with one variant for each reaction of the caller. The enums are `#[non_exhaustive]`. Treat a variant
+/// that you do not recognize as an unknown outcome.
+///
+/// # Cancelling and repeating calls
+///
+/// You may drop the future of any call of `Raft` or [`Session`] at any point, and repeat the call, also concurrently.
+/// A cancelled call has an **unknown** outcome: it may still take effect, and leaves nothing that you must clean up.
+///
+/// | call | after it is cancelled | when it is repeated |
+/// | --- | --- | --- |
+/// | `write` and its variants, `Session::write` | Each command is applied at most once | It is a new write |
+/// | `write_in_session` | The same | The same number is applied once |
+/// | Reads, waits and watches | No effect | No effect |
+/// | `initialize`, membership changes, transfers, snapshots, `purge_log` | A request that was queued continues | It has the same result, or is rejected as in progress or done. A transfer without a target moves leadership again |
+/// | `leave` | The transfer continues, and the node may keep running | It stops the node |
+/// | `shutdown` | The node stops | Each call returns only once the stores are closed |
+/// | `start` | As after a crash, the next start recovers. The stores close in the background | Open the stores again once they are closed; the durable stores reject an earlier attempt |
 pub struct Raft<C: TypeConfig> {
     node: Arc<NodeHandle<C>>,
 }
@@ -141,7 +159,7 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().inbox.push(event).map_err(|_event| self.shared().reason())
     }
 
-    /// Watches this node's [metrics](crate::guide::observing). Changes of role, term, leader, membership, standing and snapshot are
+    /// Watches this node's [metrics](crate::guide::health#alerts). Changes of role, term, leader, membership, standing and snapshot are
     /// published at once, others at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
     /// [`fatal`](crate::RaftMetrics::fatal) gives the reason.
     pub fn metrics(&self) -> MetricsWatch<C> {

@@ -205,7 +205,7 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
     /// The wall clock, which must advance while the machine is suspended. It may be wrong or jump without affecting
     /// safety. A runtime that simulates [`now`](Self::now) should simulate this too.
     ///
-    /// A new leader starts [log time](crate::guide::time) from it, and transfers leadership if it gets ahead of that. With
+    /// [Log time](crate::guide::reads#log-time) follows the wall clocks of a majority. With
     /// [leases](crate::Config::lease_clock_drift_ppm_max), a leader also drops its lease when this clock and
     /// [`now`](Self::now) disagree on the elapsed time.
     fn wall_clock(&self) -> SystemTime {
@@ -229,7 +229,7 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
 ///
 /// [`AsyncRuntime::spawn`] panics outside a tokio runtime, so [`Raft::start`](crate::Raft::start) must be called
 /// inside one. The runtime needs its timer enabled. The node's tasks and timers then stay on that runtime, and its handles
-/// [work from any thread](crate::guide::network#calling-from-other-threads).
+/// [work from any thread](crate::guide::custom_parts#calling-from-other-threads).
 #[cfg(feature = "tokio")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioRuntime;
@@ -269,8 +269,9 @@ impl AsyncRuntime for TokioRuntime {
 /// Runs nodes on smol: on its global executor, or on the thread of [`block_on`](Self::block_on) with the feature
 /// `single-threaded`.
 ///
-/// The global executor has one thread, unless the environment variable `SMOL_THREADS` asks for more.
-/// [The guide](crate::guide::network#runtimes) lists the networks that work on smol.
+/// The global executor has one thread, unless the environment variable `SMOL_THREADS` asks for more. On that one thread, an `apply`
+/// that blocks stalls every node of the process.
+/// [The guide](crate::guide::custom_parts#runtimes) lists the networks that work on smol.
 #[cfg(feature = "smol")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SmolRuntime;

@@ -80,14 +80,20 @@ impl<C: TypeConfig> LogState<C> {
 
 /// Durable storage for one node's log and hard state.
 ///
-/// Writes arrive one at a time, in order, and are never cancelled. Each must be durable when its future resolves.
-/// Readers run concurrently. Never block the polling thread, which also runs elections and heartbeats.
+/// Writes arrive one at a time, in order, and are never cancelled, so you need no writer lock. Each must be durable when its future resolves,
+/// because the node acknowledges it at once. Readers run concurrently. Never block the polling thread, which also runs elections and
+/// heartbeats: use a thread of your own, or a blocking pool.
+///
+/// After a crash, every completed call must be visible, and the call in flight may or may not be. The node calls `save_hard_state`,
+/// `truncate`, `purge` and `append` in that order and awaits each, so they need no common transaction. Nor do the log and the state
+/// machine: [`Raft::start`](crate::Raft::start) reconciles them if a crash has left them at different entries, and rejects a mismatched pair.
 ///
 /// Any error stops the node without a retry, because the disk's contents are unknown after a failed write or fsync.
+/// Do not retry either: a repeated fsync can succeed although the kernel has dropped the pages.
 /// Return [`Unsupported`](io::ErrorKind::Unsupported), and change no file, for intact data that this program cannot
 /// decode. The node does not report that as corruption.
 ///
-/// See [the guide](crate::guide::log_storage).
+/// See [the guide](crate::guide::custom_parts#the-log).
 pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     /// Reads entries concurrently with writes.
     type Reader: RaftLogReader<C>;
@@ -102,16 +108,24 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     }
 
     /// Loads the stored state. Called once, before any other I/O. A corrupt store must return an error that locates the
-    /// corruption; it must never appear empty. What it returns must be durable, so fsync what a killed process has left.
-    /// After a failed fsync, that is [not enough](crate::guide::durability#a-restart-after-a-failed-fsync).
+    /// corruption, also if a file is missing. It must never appear empty, or the node could vote twice in a term.
+    ///
+    /// The node acknowledges what it finds. So what this returns must be durable: fsync what a killed process has left.
+    /// After a failed fsync, that is [not enough](crate::guide::failures#a-restart-after-a-failed-fsync).
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend;
 
-    /// Atomically replaces the hard state: a crash leaves the old or the new one.
+    /// Atomically replaces the hard state: a crash leaves the old or the new one. A term without its vote could elect two leaders.
+    ///
+    /// Store every field, as its [`ByteForm`](crate::ByteForm) and serde do, or a restarted node forgets its cluster or its lease promise.
     fn save_hard_state(&mut self, state: HardState<C>) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
     /// Appends entries, starting at `last.index + 1`. A crash may leave a prefix of them, but never a gap.
     ///
-    /// `commit` is a hint of the commit index that speeds up a restart. The store may drop it.
+    /// `commit` is a hint of the commit index that speeds up a restart. The store may drop it, but must not raise it: the node would
+    /// apply uncommitted entries.
+    ///
+    /// Add no batching delay, because the entries that arrive during one call form the next. `entries` is cheap to clone, and can move
+    /// to your I/O thread. A write that exceeds [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms) makes a leader step down.
     fn append(
         &mut self,
         entries: Entries<C>,
@@ -123,7 +137,10 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
     fn truncate(&mut self, from: Index) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
     /// Removes the entries up to and including `upto`, and records it as the last purged entry. If `upto` is at or
-    /// beyond the last entry, the log becomes empty and the next entry is `upto.index + 1`.
+    /// beyond the last entry, the log becomes empty and the next entry is `upto.index + 1`. That happens after a snapshot install.
+    ///
+    /// Record `upto` durably before you delete, because the node needs its term to check the next append. The entries must be invisible
+    /// when this resolves, but you may reclaim their space later.
     fn purge(&mut self, upto: LogId) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
     /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start.
@@ -134,17 +151,23 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
 
     /// A gauge of the free space on this store's disk, from which the node derives the default of
     /// [`log_hold_bytes_max`](crate::Tuning::log_hold_bytes_max). Called once, at start; update the gauge as the log grows and
-    /// shrinks. With the default, `None`, the limit follows from the configuration. A wrapper should forward it.
+    /// shrinks. With the default, `None`, the limit follows from the configuration, and the node holds at most
+    /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) for an absent member. A wrapper should forward it.
     fn free_space(&self) -> Option<FreeSpace> {
         None
     }
 }
 
-/// Reads a log concurrently with its writer. A node [reuses its clones](crate::guide::log_storage#readers), so each may keep a connection.
+/// Reads a log concurrently with its writer: for peers that lag, and after a restart.
+///
+/// It needs no cache, because the node keeps [`tail_bytes_max`](crate::Tuning::tail_bytes_max) of recent entries in memory.
+///
+/// A leader reuses its clones of the reader, so each may keep a connection or a cursor. It makes another clone only while all are busy, as when
+/// it repeats a read that hangs, and it drops a clone whose read fails. Reads on different clones may overlap.
 pub trait RaftLogReader<C: TypeConfig>: Clone + MaybeSend + 'static {
     /// Returns the longest stored prefix of `range` that fits in `bytes_max` (by
     /// [`Entry::size_bytes`](crate::Entry::size_bytes)), but at least one entry if `range.start` is stored. The result
-    /// is empty if `range` is empty or `range.start` is purged or absent.
+    /// is empty if `range` is empty or `range.start` is purged or absent. That is no error, because a purge or truncation can overtake a read.
     ///
     /// May be called at any time, and may or may not see an append in flight. The result must be consistent: it never
     /// mixes entries from before and after a truncation.
@@ -314,7 +337,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// applied since the start. It runs concurrently with `apply`, and the call itself must be cheap.
     ///
     /// Implement it and [`remove_snapshot`](Self::remove_snapshot) if the state is on disk, so that it is
-    /// [stored once](crate::guide::disk#a-state-that-is-stored-once).
+    /// [stored once](crate::guide::sizing#a-state-that-is-stored-once).
     /// The node then calls it in place of each automatic snapshot, and purges the log up to those entries. It
     /// builds a snapshot only for a peer or on request, and that must cover them too.
     ///
@@ -366,7 +389,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
 
     /// Replaces the whole state with a snapshot and makes that the current snapshot, atomically even across a crash.
     /// It must be durable when the future resolves, because the node then purges its log. The snapshot is never older
-    /// than the state. If the log is in the same database, [leave it untouched](crate::guide::log_storage#sharing-a-database-with-the-state).
+    /// than the state. If the log is in the same database, [leave it untouched](crate::guide::custom_parts#sharing-a-database-with-the-state).
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-# An image of the lease service. Build it from the root of the repository. See openconsensus/guide/deploying.md.
+# An image of the lease service. Build it from the root of the repository. See service/deploy/README.md.
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -1,4 +1,4 @@
-# Three nodes of the lease service. See openconsensus/guide/deploying.md.
+# Three nodes of the lease service. See service/deploy/README.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-# A patch for the StatefulSet: its pods mount their volumes, but run no node. See openconsensus/guide/deploying.md.
+# A patch for the StatefulSet: its pods mount their volumes, but run no node. See service/deploy/README.md.
 spec:
   template:
     spec:

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Replaces each pod of the StatefulSet with one from its current template. See openconsensus/guide/deploying.md.
+# Replaces each pod of the StatefulSet with one from its current template. See service/deploy/README.md.
 #
 # It evicts the pods, so the PodDisruptionBudget lets a ready pod go only while all others are ready, also during a node drain.
 # It fails if a pod is not ready after $TIMEOUT.

@@ -1,4 +1,4 @@
-"""A client of any service, on stock grpcio and JSON. The book's python.md shows how to generate the stubs."""
+"""A client of any service, on stock grpcio and JSON. README.md shows how to generate the stubs."""
 
 import contextlib
 import json

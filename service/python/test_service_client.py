@@ -165,7 +165,7 @@ class Limits(unittest.TestCase):
 
 class Tls(unittest.TestCase):
     def test_the_manual_connects_and_a_wrong_name_or_certificate_fails_with_its_cause(self) -> None:
-        manual = (Path(__file__).resolve().parents[2] / "openconsensus/guide/python.md").read_text()
+        manual = (Path(__file__).resolve().parent / "README.md").read_text()
         [address], directory = free_addresses(1), self.enterContext(tempfile.TemporaryDirectory())
         code = (
             manual.split("## TLS")[1]

@@ -1,7 +1,36 @@
 //! Autopilot: the leader promotes stable learners and replaces dead voters.
 //!
 //! [`Autopilot::decide`] is a pure function from a [`View`] to at most one [`Decision`]. [`Autopilot::run`] builds the views from
-//! the leader's [health](openconsensus::MetricsWatch::health), and executes the decisions.
+//! the leader's [health](openconsensus::MetricsWatch::health), and executes the decisions. A program on the library alone can use it too: call
+//! `run` at each `LeadershipEvent::Ready`.
+//!
+//! # Rules
+//!
+//! A learner is *stable* after [`Autopilot::stable_time`], and a member is *dead* after [`Autopilot::dead_time`]. The first rule that applies
+//! gives the next change:
+//!
+//! 1. While a bootstrap, change or transfer is in flight, or a quorum or the required zones are not up, change nothing.
+//! 2. If a replacement waits for a learner, remove that learner if it is dead, which cancels the replacement.
+//! 3. If there are more voters than the target, remove dead voters, down to the target.
+//! 4. If there is a dead voter and a suitable stable learner, promote the learner and remove the voter, in one change.
+//! 5. If there are fewer voters than the target, promote stable learners, to an odd number of voters: from 3 to 5, wait for two.
+//! 6. Remove dead learners.
+//!
+//! A change fails if an operator has changed the membership meanwhile, and autopilot decides again after 2 s.
+//!
+//! No change lowers the number of further failures that the cluster tolerates now. A change can lower the number that it would tolerate once
+//! all members are healthy, but only while that number exceeds what the target tolerates. A failure counts against the quorum, which must
+//! include a full voter, and against the required zones.
+//!
+//! # Witnesses and zones
+//!
+//! * A witness replaces only a dead witness, which a full learner may replace too. A witness fills a free place only while witnesses stay a
+//!   minority of the voters, and if no full learner is as suitable.
+//! * Among several possible changes, autopilot takes the one that spreads the voters most evenly over the zones. Learners without a zone
+//!   come last.
+//! * Voters that survive the loss of any one zone keep doing so. With voters in `a`, `b` and `c`, a standby in `a` does not replace the dead
+//!   voter in `c`: add one in `c` or a new zone, or use `member replace`.
+//! * A dead learner that the required zones rely on stays until another member makes up for it.
 
 mod decision;
 mod driver;

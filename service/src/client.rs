@@ -3,6 +3,33 @@
 //! Writes are retried in a session, so they are applied exactly once. A write ends as [`ClientError::Unknown`] only if no
 //! response arrives before the deadline. Reads are retried until the deadline. A membership change is retried only if it
 //! definitely had no effect.
+//!
+//! # Failover
+//!
+//! While a call waits, the client asks the node for its status every 250 ms. It leaves a node only for one that responds better, and then
+//! retries the reads and session writes in flight. All its calls share this judgement, which outlives a cancelled call.
+//!
+//! * If the node rejects the call, or its connection breaks, the client follows its leader hint, or tries the next address after a backoff.
+//! * If the node responds to nothing, the client leaves after about [`ClientOptions::attempt_timeout`], or after
+//!   [`ClientOptions::connect_timeout`] on a new connection.
+//! * If the node has no leader, the client leaves as soon as another node has one.
+//! * If the node names a new leader, the client retries the writes in flight there.
+//! * If the node reports a stalled disk or state machine, the client sends new calls elsewhere.
+//! * If the node is reached through a load balancer, or a name that it does not advertise, the client also opens a new connection in each
+//!   of the cases above, because the same address may then lead to another node.
+//! * If the node is silent on its connection, but responds on a new one, the client moves its calls to the new one after about
+//!   `attempt_timeout`. It waits longer while a large request is being sent, or a response is still arriving.
+//! * If the node is busy, the client stays, and backs off. At the deadline, the call fails as [`ClientError::Busy`].
+//!
+//! A transfer or a membership change cannot be sent twice, so it goes only to a node that has just responded, and waits there.
+//!
+//! # Connections
+//!
+//! In steady state a client has one connection. It opens others to find the leader or to check on a node, and closes them after at most
+//! 10 s without use. A subscription that is not read buffers up to 1 MiB, and delays no other call.
+//!
+//! Callers on several tokio runtimes may share a client. If one of them is a current-thread runtime, the client's connections then run on
+//! one thread that the crate starts for the process.
 
 mod admin;
 mod backoff;

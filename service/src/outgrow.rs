@@ -1,7 +1,66 @@
 //! Moves an application from [`InMemory`] to a store on disk, keeping its cluster, log and sessions.
 //!
-//! Implement `ToRedb` or `ToFjall` for the old state, and declare the store as [`Outgrown`]. Each node then converts its data directory
-//! at its next start. [The guide](openconsensus::guide::stores#outgrowing-the-snapshot-store) has the procedure.
+//! Each node converts its own data directory when the new program first starts on it. The node keeps its id, vote and log, and the cluster
+//! its id, membership, log time, schema version and sessions. Clients need no change, and a write that is retried across the move is applied
+//! once and gets its stored response.
+//!
+//! # The program
+//!
+//! Keep the old state type. Write the new store's application for the same commands and responses. Implement `ToRedb` or `ToFjall`, whose
+//! `fill` copies the old state into the tables, and declare the store as [`Outgrown`]. `tests/it/outgrow.rs` has a complete application.
+//!
+//! ```text
+//! use openconsensus_redb::Transaction;
+//! use openconsensus_service::outgrow::{Outgrown, ToRedb, Types};
+//! use openconsensus_service::store::Redb;
+//!
+//! impl ToRedb for Counters {
+//!     fn fill(&self, tables: &Transaction<'_>) -> Result<(), BoxError> {
+//!         let mut sums = tables.open_table(SUMS)?;
+//!         for (name, sum) in &self.0 {
+//!             sums.insert(&**name, sum)?;
+//!         }
+//!         Ok(())
+//!     }
+//! }
+//!
+//! // The application's new `Store`. `Tables` implements `openconsensus_redb::Application<Types<Counters>>`.
+//! type OnDisk = Outgrown<Counters, Redb<Types<Counters>, Tables>>;
+//! ```
+//!
+//! Raise the newest schema version in the new program, even if it has no new command: `1..=2` in place of `1..=1`. The two stores have
+//! different digests for equal states, and a comparison can tell their nodes apart only by that version.
+//!
+//! Nodes convert snapshots of different entries, and replay the rest of their logs with the new `apply`. Two rules keep them equal:
+//!
+//! * **The new `apply` does what the old one did.** It returns the same responses, and leaves exactly the rows that `fill` would write for
+//!   the old state at that entry. The conversion cannot check this, so test it, and change behaviour only in a later release.
+//! * **`fill` writes nothing for `S::default()`**, because a new node starts with empty tables. Omit a row that has its initial value, and
+//!   treat a missing row as that value. The conversion checks this.
+//!
+//! # The rollout
+//!
+//! 1. Take a backup, and check that all nodes are up to date. Suspend autopilot and liveness probes if a conversion could outlast their
+//!    timeouts: a converting node does not respond.
+//! 2. Stop a follower, start the new program on its directory, and wait until it has caught up. It needs disk space for the new database
+//!    and one more snapshot. The conversion rejects a `snapshots/` that is a symbolic link or a mount point.
+//! 3. Repeat for each other node, and for the leader last.
+//! 4. Compare the replicas. If they are equal, take a new backup and delete `outgrown/`, which has the old snapshot, in each data directory.
+//!
+//! Once no old directory is left, you can replace `Outgrown<S, T>` with `T`.
+//!
+//! # If something goes wrong
+//!
+//! * If `fill` fails, the disk is full, or a node is running on the directory, the new program does not start. The old one still opens the data.
+//! * If the process or machine crashes, start the new program again, and delete nothing. Until then, other programs either open the
+//!   unchanged old data or reject the directory.
+//! * A node that needs a snapshot from a leader on the other store stops, with its data unchanged. Convert the remaining nodes, and start it
+//!   again. In a cluster of three, writes pause while a second node is down.
+//! * A comparison during the rollout omits the nodes on another store than the leader's. Without a new schema version they count as
+//!   diverged instead, and serve nothing until `clear-divergence` or a comparison after the rollout.
+//! * To use a backup from before the move, restore it with the old program, and then start the new one.
+//! * The old program rejects a converted directory. To go back while the leader is unconverted, replace the converted nodes with empty old
+//!   ones, one at a time. After that, restore the backup, which loses later writes.
 
 #[cfg(feature = "fjall")]
 mod fjall;
@@ -56,8 +115,7 @@ const FILES: &[&str] = &[
 /// state, sessions and schema version, and keeps the log. The next start completes or repeats an interrupted conversion. The old
 /// snapshot stays in `outgrown/` until the operator deletes it.
 ///
-/// Nodes convert snapshots of different entries, and replay the rest with the new `apply`. So that `apply` must return the same
-/// responses as the old one, and leave the rows that `fill` would write for the old state at that entry.
+/// The [module](crate::outgrow) has the rules for the new `apply`, and the steps of the rollout.
 #[derive(Debug, Default)]
 pub struct Outgrown<S, T> {
     store: T,

@@ -69,7 +69,7 @@ impl TypeConfig for Untyped {
 ///
 /// The items with defaults serve [recovery](crate::repair). They suit any store that keeps a `WalLog` in the subdirectory `log`.
 /// Dropping what [`open`](Self::open) returns must close the files. Recovery recognizes a running node by a [`File::try_lock`] on any
-/// of its files.
+/// of its files, or by a file that changes during the copy.
 ///
 /// [`File::try_lock`]: std::fs::File::try_lock
 pub trait Store: Send + Sync + 'static {
@@ -82,7 +82,8 @@ pub trait Store: Send + Sync + 'static {
     /// The log.
     type Log: RaftLogStorage<Self::Types>;
 
-    /// The state machine. Exactly-once writes need one that [stores sessions](RaftStateMachine::sessions).
+    /// The state machine. Exactly-once writes need one that [stores sessions](RaftStateMachine::sessions), and replica comparison one that
+    /// [hashes its state](RaftStateMachine::state_digest).
     type StateMachine: RaftStateMachine<Self::Types>;
 
     /// Reads the state while the node applies commands.
@@ -92,14 +93,14 @@ pub trait Store: Send + Sync + 'static {
     /// as the disk reserve: a rejoin then also moves an operator's files, and deletes no earlier copy.
     const FILES: Option<&'static [&'static str]> = None;
 
-    /// Whether `dir` holds a store. If not, the node accepts only a directory without foreign files.
+    /// Whether `dir` holds a store, even a corrupt one. If not, the node counts as new, and accepts only a directory without foreign files.
     ///
     /// # Errors
     ///
     /// The directory is unreadable, or must not be used.
     fn exists(&self, dir: &Path) -> Result<bool, Error>;
 
-    /// Opens the store in `dir`, or creates it. It must reject the store of another `identity`.
+    /// Opens the store in `dir`, or creates it. It must lock the store, and reject the store of another `identity`.
     ///
     /// # Errors
     ///
@@ -172,7 +173,7 @@ pub trait Queryable: Store {
     fn read<T>(reader: &Self::Reader, read: impl FnOnce(&Self::View) -> T) -> io::Result<(T, Index)>;
 
     /// As [`read`](Self::read), for a query, which runs on a blocking thread and may take long. Override it if `read` would delay
-    /// writes or other reads meanwhile.
+    /// writes or other reads meanwhile. A wrapper of `InMemory` must forward it, or a slow query stops writes.
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
 //! For the tests of a service: a cluster in one process, and checks of its types.
 //!
-//! The guide has examples of [testing](openconsensus::guide::service_testing) and [changing](openconsensus::guide::changing) a service.
+//! `service/guide/building.md` has examples of testing and changing a service.
 
 mod cluster;
 mod upgrade;

@@ -18,9 +18,8 @@
 //! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped, and the report
 //! [says what it has not tested](Report::untested).
 //!
-//! A suite prints the name of each check before it runs, and a check that hangs fails. [`excluding`] leaves checks out, and
-//! `CONFORMANCE_CHECKS` selects some: see [the manual](openconsensus::guide::testing#running-a-suite). For types without
-//! `PartialEq`, use the suites in [`by_codec`].
+//! The suites compare values, so `Command` and `Response` need `PartialEq`, as does any error type inside a response. The log and network
+//! suites need it only for commands, and the state machine suite only for responses. For types without it, use the suites in [`by_codec`].
 //!
 //! The samples set every field and variant that a part must carry. Terms and indexes in stores reach `i64::MAX`, and ids use all their
 //! bits. If a value comes back changed, the failure names the field and what its loss does to a cluster.
@@ -65,6 +64,24 @@
 //! report.assert_passed();
 //! println!("{report}");
 //! ```
+//!
+//! # Running a suite
+//!
+//! A suite prints the name of each check to standard error before it runs, so a crash names its check. It runs the same under a debugger,
+//! valgrind and nextest.
+//!
+//! | variable | effect |
+//! | --- | --- |
+//! | `CONFORMANCE_CHECKS=purge,truncat` | runs only the checks whose names contain one of these parts. A part that matches no check of a suite fails that suite, so name the test too |
+//! | `CONFORMANCE_SEED=7` | repeats the random check that has printed this seed |
+//! | `CONFORMANCE_HANG_SECONDS=600` | sets the time without progress after which a check fails. The default is 120 |
+//!
+//! A check makes progress when a call of the store returns, or the store writes to a [`Disk`](crate::disk::Disk). The time for which a debugger
+//! stops the process does not count. If a store that hangs blocks the suite's thread, as in `drop`, the suite prints its report so far and aborts
+//! the process.
+//!
+//! A failed check always fails the suite. To leave out one that cannot judge your store, wrap the suite in [`excluding`]. Some checks of
+//! durability run only once the others pass, so a second run may name more.
 
 mod address;
 pub mod by_codec;

@@ -1,6 +1,84 @@
 //! [`Disk`]: a real directory that can lose power, for any store on files.
 //!
-//! The conformance suites use it through [`OnDisk`](crate::conformance::OnDisk).
+//! The conformance suites use it through [`OnDisk`](crate::conformance::OnDisk). It tracks which of the directory's bytes and names are
+//! durable. From that it derives the *crash images* that a kill, a power loss or an I/O error can leave on Linux.
+//!
+//! # Faults
+//!
+//! | fault | what the disk does | finds |
+//! | --- | --- | --- |
+//! | a kill before each fsync | keeps all data, still unsynced | a call that is not atomic; a start that trusts the page cache |
+//! | a power loss before each fsync, and after each call | keeps only fsynced data, and the entries of fsynced directories | an fsync that is missing, not awaited, or of the wrong file |
+//! | torn writes | keeps some overwritten pages, and a prefix of appended bytes | an overwrite of a live file; remains that spoil later writes |
+//! | reordered writes, for a log | keeps the new length, and any sectors. The other appended bytes are zeros | a missing checksum |
+//! | failed I/O | fails a read, write, `ftruncate` or fsync, or makes a write short. Reads, writes and fsyncs also fail in `open` | an ignored error or count; an error that becomes a response; a retried fsync; a store that starts anew |
+//! | a restart after failed I/O | keeps the page cache for the next start, and then cuts the power | a start that trusts what a failed fsync has lost |
+//! | a slow build | pauses the build's reads and writes, while the suite applies and flushes | a copy of a live file; a position from another moment than the data |
+//! | corruption | flips a bit of a file in `snapshots`, or calls your `OpenLog::damage` | a missing checksum; a corrupt log that appears shorter |
+//!
+//! The suites accept two kinds of refusal to start, and list them under "NOT TESTED". A store may refuse after failed I/O, provided that it starts
+//! after a reboot. And a log may report reordered writes as corruption. A store that does start must have the right data.
+//!
+//! # Assumptions
+//!
+//! | the disk assumes | source |
+//! | --- | --- |
+//! | `fsync` and `fdatasync` cover a file's data and length. Its name needs an fsync of the directory | fsync(2) |
+//! | A write with `O_SYNC` or `O_DSYNC`, and `msync` with `MS_SYNC`, cover their own pages and the file's length | open(2), msync(2) |
+//! | `syncfs` and `sync` cover everything | sync(2) |
+//! | `sync_file_range`, `MS_ASYNC`, `O_DIRECT` and `close` make nothing durable | their manual pages |
+//! | A write can be short, so a crash can cut an append at any byte | write(2) |
+//! | A failed fsync marks its pages clean. Later fsyncs succeed without them, unless they are written again | Rebello et al., *Can Applications Recover from fsync Failures?*, USENIX ATC 2020; observed on ext4 and XFS |
+//! | Any process reads those pages until `POSIX_FADV_DONTNEED` evicts them | observed on ext4 and XFS |
+//!
+//! The manual pages promise less than databases need, and file systems differ widely beyond them (Pillai et al., *All File Systems Are Not
+//! Created Equal*, OSDI 2014). The disk makes these choices:
+//!
+//! * A sector of 512 bytes is atomic, and a write changes no other bytes. An overwrite is short only at a page boundary.
+//! * `ftruncate` and `fallocate` change the length atomically. Unwritten bytes are zeros, never garbage.
+//! * A rename is atomic, and durable once either directory is fsynced. A crash keeps all unsynced directory entries, or none.
+//! * A failed fsync loses all its pages, whereas a failed fsync of a directory can be repeated.
+//! * Only `POSIX_FADV_DONTNEED` and a read with `O_DIRECT` evict pages, and not those of a shared memory map.
+//!
+//! # What it sees
+//!
+//! [`intercept_io!`](crate::intercept_io) defines the C library's I/O functions for the whole test program, including its C and C++ code and shared libraries.
+//! The suites also turn on rustix's feature `use-libc`, so its calls arrive there. None of this needs a privilege, or a change to the store.
+//! It covers SQLite, redb, fjall, RocksDB, LMDB, `tokio::fs`, `tempfile` and the writes of C's stdio.
+//!
+//! **The disk cannot judge a store whose I/O bypasses those functions.** It takes an unseen sync for a missing one, so the checks with
+//! a power loss fail, and each failure states this limit. [Exclude](crate::conformance::excluding) those checks, and test durability in another way.
+//!
+//! | if the store uses | the disk misses |
+//! | --- | --- |
+//! | inline system calls, `syscall`, or a rustix before 1.0 without `use-libc` | those writes and syncs |
+//! | io_uring, Linux AIO, or another process on its files | the same |
+//! | a writable memory map on pages that a failed fsync has lost | that a page is written again with equal bytes. `sync_and_evict` before the map avoids that |
+//!
+//! A stream of stdio that writes to the disk supports neither `freopen` nor wide characters. The reads of a read-only stream never fail.
+//!
+//! Interception needs 64-bit Linux with glibc. Elsewhere, or without the macro, the disk simulates only corruption and kills between
+//! calls, **which never show a missing fsync**. `Report::untested` lists such gaps, and both assertions print them, even when the test passes.
+//!
+//! # A store that crashes the process
+//!
+//! A database that maps its file can die by `SIGBUS` on a crash image. The suites handle no signal, so the process ends as it would
+//! without them, and the last name that the test has printed is that of the check. [Select it](crate::conformance#running-a-suite), and run the test in a debugger.
+//! The check's temporary directories remain.
+//!
+//! # Limits
+//!
+//! Each fsync reads its file, so configure small segments and buffers. That also makes them fill.
+//!
+//! Some bugs remain out of reach:
+//!
+//! * Except in a build, the suites pause a call only where it awaits. They find other races between your threads only by chance.
+//! * Batches and truncations have up to 34,000 entries, and states about 10 MB. These checks, and those of restarts and
+//!   reordered writes, run only once all others pass.
+//! * Torn and reordered writes are a sample. Of a run of writes to one file, the first two and the last two fail.
+//! * Creating, renaming and removing a file never fail, nor does any call while a new store is created.
+//! * No check corrupts the live state.
+//! * A snapshot may omit any table that the samples do not write or `contents` does not read.
 
 #[cfg(target_os = "linux")]
 mod attached;
@@ -51,7 +129,7 @@ const BROKEN: &str = "the simulated disk cannot read or write its own files";
 ///
 /// An fsync of a file makes its data durable, and an fsync of a directory its entries. The disk learns of them
 /// from [`intercept_io!`](crate::intercept_io). Without that, or on another system than Linux, every crash is a
-/// kill and no call fails. [The manual](openconsensus::guide::supplied_disk) lists its assumptions, and
+/// kill and no call fails. [The module](crate::disk) lists its assumptions, and
 /// the calls that it sees.
 ///
 /// It is in `TMPDIR` if that is set. Otherwise it prefers `/dev/shm`, if that has a gigabyte free.

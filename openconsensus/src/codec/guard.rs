@@ -21,6 +21,28 @@ type ReadBack<T> = fn(&T, Bytes, Decode<T>) -> Result<T, CodecError>;
 /// The node encodes and decodes each command before it queues it, and continues with the decoded value. The leader therefore applies
 /// exactly what its followers decode. Return one from [`RaftLogStorage::command_guard`](crate::RaftLogStorage::command_guard) or
 /// [`RaftNetwork::command_guard`](crate::RaftNetwork::command_guard).
+///
+/// The supplied stores and networks return one, and a wrapper must forward it. `const VERIFY_COMMANDS: bool = false` in a `TypeConfig`
+/// turns the guard off.
+///
+/// # Limits
+///
+/// With a serde codec, the guard compares what the original and the decoded command serialize:
+///
+/// * The comparison ignores the order within maps and sequences. `apply` must not depend on the order of a `HashMap`.
+/// * The guard compares hashes, so it can miss a difference: by chance, which is negligible with 64 bits. The hash is not cryptographic, so a
+///   client could also construct such a command. All nodes then apply the decoded command, so they do not diverge.
+/// * Inside a command, the guard cannot tell apart `untagged` variants that serialize identically. Every node applies the first of them.
+/// * The default of a skipped field must be the same on every node: no clock, no randomness.
+///
+/// # Memberships
+///
+/// The leader checks each new membership likewise. What a `Node` value must survive depends on the codec:
+///
+/// | codec | after encoding and decoding, a `Node` must |
+/// | --- | --- |
+/// | keeps the default `encode_membership` | equal the original |
+/// | is supplied, or overrides `encode_membership` | encode to the same bytes again, so it may have skipped fields |
 #[derive(Clone, Copy, Debug)]
 pub struct CommandGuard<C: TypeConfig> {
     name: &'static str,

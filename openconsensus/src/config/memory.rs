@@ -19,7 +19,6 @@ impl Config {
     /// | acknowledgements awaiting fsync | one per write in flight | |
     /// | snapshot chunks | one per direction | the stream pauses |
     /// | snapshot resend buffers | 24 MiB per peer, for [`snapshots_max`](crate::Tuning::snapshots_max) and one voter | a transfer that lost more restarts |
-    /// | leadership events | 256 | whole terms are skipped and counted |
     /// | encoded entries | as much again as all entries above | |
     ///
     /// A limit that is smaller than one command grows to fit it.

@@ -2,7 +2,7 @@
 
 /// When [`snapshot_after_entries`](crate::Config::snapshot_after_entries) and
 /// [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) start a snapshot. It has no effect on a state that is
-/// [stored once](crate::guide::disk#a-state-that-is-stored-once).
+/// [stored once](crate::guide::sizing#a-state-that-is-stored-once).
 ///
 /// ```
 /// use openconsensus::{Config, SnapshotPolicy};
@@ -13,7 +13,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotPolicy {
-    /// A trigger [also waits](crate::guide::disk#when-a-node-builds-a-snapshot) until the applied entries are
+    /// A trigger [also waits](crate::guide::sizing#when-a-node-builds-a-snapshot) until the applied entries are
     /// as large as the latest snapshot, or as the limit of the held log if that is less. Up to that limit, the
     /// cost of a write does not grow with the state.
     Proportional,

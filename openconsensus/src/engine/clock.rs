@@ -9,7 +9,16 @@
 //!
 //! For example, all nodes have been down for 100 s, and node 1 wins with the vote of node 2, whose clock is slow. Log time continues from
 //! the last entry, and 100 s are forfeited. If node 3 agrees with node 1, that stays, unless no command has been appended yet. If it agrees with node 2, the clock of node 1 was
-//! fast, and nothing remains forfeited.
+//! fast, and nothing remains forfeited. The forfeit is stored, because after a restart a lag and downtime would look the same.
+//!
+//! - If a new leader's clock is earlier than the last entry, the leader continues from that entry's timestamp at normal speed. Waiting for
+//!   the clock would keep every lock from expiring. Entries that were overwritten do not count.
+//! - A majority decides whether a step is real, because one node cannot tell a correction from a fault. No command is stamped while a known
+//!   jump is due, because the jump would shorten its lease.
+//! - Skew is measured against new entries: those that were uncommitted when their own leader sent them. Entries from a catch-up would make
+//!   an idle period look like skew.
+//! - A sole voter has no second clock. If it followed its own clock at once, a wrong step would expire everything. If it ignored its clock
+//!   at a start, downtime would not count. So it keeps its log time after a correction, and log time jumps at its next start.
 
 use std::time::{Duration, Instant};
 

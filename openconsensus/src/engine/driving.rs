@@ -1,7 +1,8 @@
 //! How to drive an engine: the order of effects, durability, completions and batching.
 //!
 //! [`Raft`](crate::Raft) is the standard driver. Write your own to use an existing event loop, or to run many engines on one
-//! thread. `examples/embedded` in the repository runs three nodes that way.
+//! thread. `examples/embedded` in the repository runs three nodes that way, in virtual time. [`etcd`](super::etcd) maps the methods and messages
+//! of etcd/raft to this API.
 //!
 //! Each iteration of a driver has three steps:
 //!
@@ -105,6 +106,8 @@
 //!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine, and
 //!   how long a peer may take to install a snapshot.
 //! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety needs no clock.
+//! * Keeping bulk data from delaying heartbeats, as a [`RaftNetwork`](crate::RaftNetwork) does.
+//! * Dropping the engine after a panic.
 //! * Identifying senders. The network must not deliver messages addressed to another node or cluster.
 //!
 //! # A complete node

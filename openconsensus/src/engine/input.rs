@@ -22,7 +22,7 @@ pub enum Input<C: TypeConfig> {
     /// Fire the timers that are due. An early timeout is harmless.
     #[doc(alias = "tick")]
     Timeout,
-    /// The wall-clock time, which [log time](crate::guide::time) follows as far as a majority confirms it. Step with it at start-up,
+    /// The wall-clock time, which [log time](crate::guide::reads#log-time) follows as far as a majority confirms it. Step with it at start-up,
     /// before `Initialize`, each timeout and each vote request, and whenever the clock may have been set. On
     /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::wire::Body::WriteRequest); on a follower, before each heartbeat.
     ///

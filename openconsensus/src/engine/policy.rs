@@ -4,7 +4,7 @@
 //! another (thesis 6.2). So each node measures its [`health`], and a leader with [`troubles`] looks for a
 //! better voter. A voter with a higher [`priority`] may also ask for leadership.
 //!
-//! [`Policy`] owns all state for this. It reads a [`NodeView`], which has only shared references, and returns
+//! [`Policy`] makes these decisions. It reads a [`NodeView`], which has only shared references, and returns
 //! [`Action`]s, which the [protocol](super::protocol::boundary) executes. Each is safe at any time.
 
 mod backoff;

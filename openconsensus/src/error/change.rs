@@ -6,7 +6,9 @@ use crate::types::{Index, LogId, Membership, TypeConfig};
 
 use super::{Fatal, JoinError, LeaderHint, entry_or, hint};
 
-/// A rejected or unfinished membership change.
+/// A rejected or unfinished membership change. Nothing changed, except with `StillCatchingUp` and possibly with `Unknown` and `Fatal`.
+///
+/// Treat a variant that you do not recognize as an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -28,14 +30,15 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// Rejected: another change is not finished yet (one change at a time, Raft thesis 4.1). Retry later.
+    /// Rejected: another change is not finished yet (one change at a time, Raft thesis 4.1). Wait until it commits, then check the
+    /// membership and retry.
     #[error("the membership change at {pending} is not finished yet; one change at a time, retry when it is")]
     InProgress {
         /// The pending membership entry.
         pending: LogId,
     },
     /// Rejected: the leader has not committed an entry of its own term yet, and might not know the latest membership.
-    /// Retry in a moment.
+    /// To add a node of an older schema, it must also have applied that entry. Retry in a moment.
     #[error(
         "a leader must commit an entry of its own term before it changes the membership; retry in a moment"
     )]
@@ -43,7 +46,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     /// Rejected: leadership is being transferred. Retry on the next leader.
     #[error("the membership cannot change while leadership is being transferred; retry on the next leader")]
     Transferring,
-    /// Rejected: the membership is not the one that the caller expected.
+    /// Rejected: the membership is not the one that the caller expected. Read it again.
     #[error(
         "the effective membership is at entry {actual}, but the change expected {expected}; read it again"
     )]
@@ -61,13 +64,15 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The current members.
         members: BTreeSet<C::NodeId>,
     },
-    /// Rejected: a node that is to be added is a member already.
+    /// Rejected: a node that is to be added is a member at another address, or only some of the nodes are new. To change an address, use
+    /// [`UpdateNodes`](crate::MembershipChange::UpdateNodes).
     #[error("node {id} is a member already; use another id, or update its address")]
     AlreadyMember {
         /// The node.
         id: C::NodeId,
     },
-    /// Rejected: the change promotes a voter or demotes a learner.
+    /// Rejected: the change promotes a voter or demotes a learner. Only some of the nodes have the new role already, or a pending change
+    /// will undo it. Name only the others, or wait for that change.
     #[error("node {id} is {}; this change needs {}", role(*is_voter), role(!is_voter))]
     WrongRole {
         /// The node.
@@ -82,7 +87,8 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The node.
         id: C::NodeId,
     },
-    /// Rejected: a learner is too far behind to vote (thesis 4.2.1). Wait until it has caught up.
+    /// Rejected: a learner is too far behind to vote (thesis 4.2.1), or its state machine is stalled.
+    /// [Wait](crate::Raft::wait_for_learner) until it has caught up.
     #[error("learner {id} {}", learner_lag(*behind, *limit))]
     NotCaughtUp {
         /// The learner.
@@ -92,7 +98,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 if only its state machine lags.
         limit: u64,
     },
-    /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it first.
+    /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it, or check its address.
     #[error("learner {id} is unreachable; a node must be up before it can vote")]
     NotActive {
         /// The learner.
@@ -104,7 +110,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     /// Rejected: no voter would remain.
     #[error("the change would leave no voter; keep at least one")]
     NoVoters,
-    /// Rejected: a voter has no address.
+    /// Rejected: a voter has no address. List every voter in the `nodes` of [`Set`](crate::MembershipChange::Set).
     #[error("voter {id} has no address in `nodes`; name every voter there")]
     NoNode {
         /// The voter.
@@ -122,13 +128,13 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The proposed voters.
         voters: BTreeSet<C::NodeId>,
     },
-    /// Rejected: nothing would change.
+    /// Rejected: the change names no node, or leaves the zones as they are.
     #[error("the request would change nothing; the membership already matches it")]
     Empty,
     /// The next leader truncated the change. Nothing changed, and it is safe to retry.
     #[error("undone by the next leader: nothing was changed; retry")]
     Dropped,
-    /// The change may or may not commit: the leader was lost or did not respond. Check the membership.
+    /// The change may or may not commit: the leader was lost or did not respond. Wait for a leader, check its membership, and retry if needed.
     #[error(
         "outcome unknown: {} may or may not be committed; check the membership",
         entry_or(log_id, "the change")
@@ -137,7 +143,7 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The first entry of the change. [`LogId::ZERO`] if the leader has not said which one that is.
         log_id: LogId,
     },
-    /// The learner was added but has not caught up yet. Replication continues.
+    /// The learner was added but has not caught up yet. Replication continues, so wait again. If `matched` does not advance, check the learner.
     #[error(
         "learner {id} was added and has {matched} of {last} entries; it is still catching up, wait longer"
     )]
@@ -176,7 +182,7 @@ pub(crate) fn check_member<C: TypeConfig>(
     Err(ChangeMembershipError::UnknownNode { id, members: membership.nodes().keys().copied().collect() })
 }
 
-/// A failed leadership transfer.
+/// A failed leadership transfer. The leader is unchanged, except possibly with `TimedOut`, `Failed`, `NotAnswered` and `Fatal`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -194,7 +200,7 @@ pub enum TransferError<C: TypeConfig> {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// Rejected: another transfer is in progress.
+    /// Rejected: the same transfer is in progress, or a removed leader is leaving. Wait for it.
     #[error(
         "leadership is being transferred to node {target} already; one transfer at a time, retry when it has ended"
     )]
@@ -202,7 +208,7 @@ pub enum TransferError<C: TypeConfig> {
         /// Its target.
         target: C::NodeId,
     },
-    /// Rejected: the target is a witness or no voter, or a pending change takes its vote away.
+    /// Rejected: the target is a witness or no voter, or a pending change takes its vote away. Choose one of `voters`.
     #[error(
         "node {target} does not vote, or is about to lose its vote, or is a witness; only voters can lead, name one of {voters:?}"
     )]
@@ -221,7 +227,8 @@ pub enum TransferError<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// Rejected: the target needs a snapshot or many entries, which would stall writes. Wait, or choose another.
+    /// Rejected: the target needs a snapshot or many entries, or its state machine is stalled or slow, which would stall writes.
+    /// Wait, or choose another.
     #[error("node {target} {} or name another voter", target_lag(*behind, *limit))]
     TooFarBehind {
         /// The target.
@@ -232,7 +239,7 @@ pub enum TransferError<C: TypeConfig> {
         limit: u64,
     },
     /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. A target that the leader has
-    /// already told to campaign may still take over.
+    /// already told to campaign may still take over. Check which node leads, and the target's lag and connectivity.
     #[error(
         "node {target} did not take over in time, or another request replaced the transfer; it may still take over, so check \
          which node leads, then retry, or name another voter"
@@ -241,16 +248,16 @@ pub enum TransferError<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// The target's disk is stalled, it is installing a snapshot, or its clock is ahead of log time. The leader is unchanged.
+    /// The target's disk is stalled, it is installing a snapshot, or it has diverged. The leader is unchanged. Choose another target.
     #[error(
-        "node {target} cannot campaign now, because its disk is stalled, it is installing a snapshot or its clock is ahead of \
-         log time, so the leader is unchanged; name another voter"
+        "node {target} cannot campaign now, because a store is stalled, it is installing a snapshot or its state has \
+         diverged, so the leader is unchanged; name another voter"
     )]
     Declined {
         /// The target.
         target: C::NodeId,
     },
-    /// The leader stepped down, but the target did not take over in time.
+    /// The leader stepped down, but the target did not take over in time. Wait for a leader, and retry if needed.
     #[error("leadership ended, but node {target} did not take over; {}; retry there if needed", hint(leader))]
     Failed {
         /// The target.

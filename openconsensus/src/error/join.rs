@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::types::{ClusterId, TypeConfig};
 
-/// Why a node cannot join a new or running cluster. Nothing changed.
+/// Why a node cannot join a new or running cluster. The membership is unchanged.
+///
+/// An empty node that has responded rejects other clusters for ten maximum election timeouts, 3 s by default.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -16,7 +18,10 @@ use crate::types::{ClusterId, TypeConfig};
 )]
 #[non_exhaustive]
 pub enum JoinError<C: TypeConfig> {
-    /// Some nodes did not respond within twice the maximum election timeout.
+    /// Some nodes did not respond within twice the maximum election timeout. Start them, or correct their addresses.
+    ///
+    /// A [`Host`](crate::Host) may also have ignored the group invitation. Check [`Groups::invited`](crate::Groups::invited), and look for
+    /// `raft.host.occupied` in its log.
     #[error(
         "nodes {nodes:?} are unreachable; a node must run before it can become a member: start it, \
          check its address, and retry{}",
@@ -30,7 +35,7 @@ pub enum JoinError<C: TypeConfig> {
         reason: Option<String>,
     },
     /// The node is reachable but was rejected, or rejected this one: for example a wrong cluster name, address,
-    /// certificate, schema or deployment id.
+    /// certificate, schema or deployment id, or a codec that loses part of the `Node` or of the first memberships. Correct what `reason` names.
     #[error("node {id} cannot become a member before this is corrected: {reason}")]
     Refused {
         /// The node.
@@ -38,7 +43,13 @@ pub enum JoinError<C: TypeConfig> {
         /// The mismatch.
         reason: String,
     },
-    /// The node belongs to a cluster already, or has the store of a current or former member. It would lose its data.
+    /// The node belongs to a cluster already, is joining one, or has the store of a current or former member. It would lose its data.
+    ///
+    /// Check the address. If that is right, the remedy depends on the node's stores:
+    ///
+    /// * **They are empty.** Wait, or restart the node.
+    /// * **They have data.** Their cluster may need it, so go on only if that cluster is retired or has a quorum without the node. Then move
+    ///   the stores aside, and start the node under a new id, or [remove it and add it again](crate::guide::membership#reusing-a-node-id).
     #[error("node {id} belongs to cluster {cluster}{}", advice(*cluster, *ours))]
     NotEmpty {
         /// The node.
@@ -48,7 +59,7 @@ pub enum JoinError<C: TypeConfig> {
         /// The cluster that it was to join, or [`ClusterId::NONE`] during bootstrap.
         ours: ClusterId,
     },
-    /// The node is bootstrapping its own cluster.
+    /// The node is bootstrapping its own cluster. Check that all nodes run and have the same list, and retry.
     #[error(
         "node {id} is bootstrapping a cluster itself; check that all nodes run and have the same list, and retry"
     )]

@@ -43,6 +43,17 @@ impl<C: TypeConfig> Host<C> {
     /// a node that is not running, a hung store, or a replacement that did not finish within `timeout`. Replacements continue, so call
     /// it again.
     ///
+    /// | the local node | remedy |
+    /// | --- | --- |
+    /// | stays until other nodes have caught up | Drain again. If a new node makes no progress, or is the second to fail, pass it to `Raft::replace` as the old node |
+    /// | has left its group, but a call into its stores hangs | The group is safe. Repair the disk and drain again, or discard the host |
+    /// | is not running, or has lost its data | Open it and drain again. Or call `Raft::replace` on another member, and then `Host::remove` |
+    /// | reaches no leader | Restore the quorum or the network. If that does not help, see below |
+    /// | is in no membership that it knows | It is not initialized, or its addition was interrupted, or it is catching up. Check the leader's membership, then drain again or call `Host::remove` |
+    ///
+    /// If all peers of a node have moved while its host was down, no peer tells the node of its removal. The node then reaches no leader, and shows
+    /// no fault. Call [`remove`](Self::remove) once [`is_removed`](crate::RaftMetrics::is_removed) holds for that node on a current member.
+    ///
     /// A replacement takes at most `timeout` and four maximum election timeouts. Closing and deleting the stores gets as long again,
     /// and more while other deletions end. It delays the next group by at most one maximum election timeout.
     pub async fn drain(

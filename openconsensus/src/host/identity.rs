@@ -9,7 +9,8 @@ use crate::types::{DeploymentId, HostIdentity, StoreId, TypeConfig};
 
 use super::{Host, PeerHost};
 
-/// An error from [`Host::set_deployment`].
+/// An error from [`Host::set_deployment`]: the host already belongs to another deployment. Check its data directory and the addresses that
+/// it was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[error("this host belongs to deployment {local}, not {other}")]

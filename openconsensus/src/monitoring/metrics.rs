@@ -190,7 +190,7 @@ pub struct RaftMetrics<C: TypeConfig> {
     /// Entries up to here have been applied.
     pub applied: LogId,
     /// The entry that the latest snapshot ends with; [`LogId::ZERO`] when there is none. For a state that is
-    /// [stored once](crate::guide::disk#a-state-that-is-stored-once), a flush counts as a snapshot without a size.
+    /// [stored once](crate::guide::sizing#a-state-that-is-stored-once), a flush counts as a snapshot without a size.
     pub snapshot: LogId,
     /// Its size. Unknown after a restart, until the next snapshot.
     pub snapshot_bytes: Option<u64>,
@@ -222,7 +222,7 @@ pub struct RaftMetrics<C: TypeConfig> {
     /// On a leader with a lease, its remaining milliseconds; at most
     /// [`election_timeout_ms`](crate::Config::election_timeout_ms).
     pub lease_ms: Option<u64>,
-    /// By how much log time [lags right clocks for good](crate::guide::time#forfeited-time).
+    /// By how much log time [lags right clocks for good](crate::guide::reads#forfeited-time).
     pub forfeited_ms: u64,
     /// Whether this node starts no elections on its own, see [`Raft::pause_elections`](crate::Raft::pause_elections).
     pub elections_paused: bool,
@@ -263,7 +263,7 @@ impl<C: TypeConfig> RaftMetrics<C> {
 
     /// Whether this node knows that the removal of node `id`, which may be itself, is committed. Only then may the stores of `id` be
     /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag, or have
-    /// [forgotten](crate::guide::identity#former-members) an old removal. On a node that lags,
+    /// [forgotten](crate::guide::membership#former-members) an old removal. On a node that lags,
     /// `true` may concern the former member of an id that has [returned](crate::guide::membership#reusing-a-node-id).
     pub fn is_removed(&self, id: C::NodeId) -> bool {
         if id == self.id {

@@ -35,7 +35,7 @@ impl<C: TypeConfig> Raft<C> {
     /// proceeds.
     ///
     /// It is safe at every start while another of the `nodes` keeps its data. If `nodes` names only this node, the call first lets the
-    /// [start wait](crate::guide::identity#the-start-wait) pass, and fails if a cluster calls the node meanwhile.
+    /// [start wait](crate::guide::membership#the-start-wait) pass, and fails if a cluster calls the node meanwhile.
     ///
     /// Returns when all nodes are voters. Writes wait until then.
     ///
@@ -200,7 +200,7 @@ impl<C: TypeConfig> Raft<C> {
     /// build in progress, and reuses a snapshot from this run if nothing has been applied since. The state
     /// machine [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
     ///
-    /// A node whose state is [stored once](crate::guide::disk#a-state-that-is-stored-once) keeps a snapshot from
+    /// A node whose state is [stored once](crate::guide::sizing#a-state-that-is-stored-once) keeps a snapshot from
     /// then on, for as long as it runs.
     ///
     /// # Errors
@@ -265,7 +265,7 @@ impl<C: TypeConfig> Raft<C> {
     /// It overrides [`log_keep_entries`](crate::Config::log_keep_entries),
     /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) and
     /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max), so lagging peers may need a snapshot. It never
-    /// purges beyond the latest snapshot or [flush](crate::guide::disk#a-state-that-is-stored-once), or a snapshot
+    /// purges beyond the latest snapshot or [flush](crate::guide::sizing#a-state-that-is-stored-once), or a snapshot
     /// that is being sent. A witness keeps what those settings retain, and so may purge less.
     ///
     /// # Errors
@@ -309,7 +309,8 @@ impl<C: TypeConfig> Raft<C> {
     /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers still work.
     /// A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it. One that stops or is stuck
     /// prefers a voter that is healthy and current.
-    /// An election in progress may still succeed, but a pre-vote is abandoned.
+    /// An election in progress may still succeed, but a pre-vote is abandoned. After it has accepted a transfer, the node waits for
+    /// late votes, but starts no second election.
     ///
     /// If other voters campaign for two maximum election timeouts and none wins, as when this node has the newest log, it
     /// campaigns too, and then transfers leadership. With all voters paused there is no failover.
@@ -353,7 +354,7 @@ impl<C: TypeConfig> Raft<C> {
     /// Replaces this node's whole configuration at run time. Not persisted, so also update what you pass to
     /// [`start`](Self::start).
     ///
-    /// Operations in flight keep their deadlines. [The guide](crate::guide::settings) gives the order for changing
+    /// Operations in flight keep their deadlines. [The guide](crate::guide::sizing#changing-settings-at-run-time) gives the order for changing
     /// timeouts across nodes.
     ///
     /// # Errors

@@ -18,8 +18,8 @@ impl<C: TypeConfig> Raft<C> {
     /// Every member captures its state at the leader's last index, and computes a
     /// [digest](crate::RaftStateMachine::state_digest) of it while writes continue. Each then shows the result in
     /// [`has_diverged`](crate::MetricsWatch::has_diverged), and one that differs
-    /// [stops serving](crate::guide::comparing#when-replicas-differ). A member that is down, or has not finished within `timeout`, is reported
-    /// as not compared. See [the guide](crate::guide::comparing).
+    /// [stops serving](crate::guide::failures#when-replicas-differ). A member that is down, or has not finished within `timeout`, is reported
+    /// as not compared. See [the guide](crate::guide::failures#comparing-replicas).
     ///
     /// Concurrent calls share one comparison, which is abandoned if all of them are cancelled.
     ///
@@ -36,7 +36,7 @@ impl<C: TypeConfig> Raft<C> {
         comparison.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }
 
-    /// Clears the verdict that this node has [diverged](crate::guide::comparing#when-replicas-differ), so that it serves its state
+    /// Clears the verdict that this node has [diverged](crate::guide::failures#when-replicas-differ), so that it serves its state
     /// again, and accepts a snapshot that replaces it. A later comparison may repeat the verdict.
     ///
     /// # Errors

@@ -71,7 +71,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
         *lock(&self.has_diverged)
     }
 
-    /// This node's wall clock minus the current [log time](crate::guide::time#clock-skew), in milliseconds: positive if the clock is ahead.
+    /// This node's wall clock minus the current [log time](crate::guide::reads#clock-skew), in milliseconds: positive if the clock is ahead.
     /// It is measured in this call or, with the feature `single-threaded`, when the metrics were published.
     ///
     /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or receives a new entry.

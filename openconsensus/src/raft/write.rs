@@ -46,6 +46,9 @@ impl<C: TypeConfig> Raft<C> {
     /// stored or applied it yet, and its response is discarded. Until it is applied, the command counts as in flight,
     /// so a slow state machine still holds back further writes.
     ///
+    /// A leader does not wait for its own disk. A follower learns of the commit after its own fsync, or from the next append or heartbeat if
+    /// that comes first. The call has no session, so a retry after `Unknown` needs an [idempotency key](crate::guide::writes#idempotency-keys).
+    ///
     /// # Errors
     ///
     /// As for [`write`](Self::write).

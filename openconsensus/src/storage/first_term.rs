@@ -21,7 +21,7 @@ pub struct RepairOptions {
 
 impl RepairOptions {
     /// Starts the new cluster in a term above `term`, whatever the clock shows. Pass the highest term that the old cluster may have
-    /// reached, to keep [fencing tokens](crate::guide::time#fencing-tokens) growing without relying on clocks.
+    /// reached, to keep [fencing tokens](crate::guide::reads#fencing-tokens) growing without relying on clocks.
     #[must_use]
     pub fn after_term(mut self, term: Term) -> Self {
         self.after_term = term;

@@ -96,8 +96,8 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 /// network.
 ///
 /// It pipelines and orders messages, sends snapshots in chunks, learns return addresses, reports unreachable
-/// peers and exchanges schemas. It does not authenticate peers. See [the
-/// guide](crate::guide::network#a-transport-in-one-function).
+/// peers and exchanges schemas. It rejects a call for another cluster, node, codec or schema, but does not authenticate peers. See [the
+/// guide](crate::guide::custom_parts#a-transport-in-one-function).
 ///
 /// ```
 /// # use openconsensus::*;
@@ -115,6 +115,33 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 ///     Ok((raft, network))
 /// }
 /// ```
+///
+/// # Calls per write
+///
+/// A follower returns its reply to an append or heartbeat in the response to that call, if the reply is ready within 5 ms. A slower reply travels
+/// as a call of its own, so a slow disk keeps no call open. A near peer gets fewer, larger batches of entries, while a distant peer gets up to
+/// eight calls at once.
+///
+/// A write takes two calls on three voters if another follows within 3 ms of its response, and concurrent writes share them. Otherwise it takes
+/// four: an append and a commit notice for each follower.
+///
+/// **Every node must still be able to call every other.** A leader whose listener has died, or that a firewall hides, could otherwise keep leading
+/// on the responses to its own calls, and serve no client of another node. So a follower regularly sends its replies as calls. A leader that its
+/// followers cannot call loses its quorum within about a second, by default.
+///
+/// # Limits
+///
+/// | limit | value |
+/// | --- | --- |
+/// | a request | [`call_bytes_max`](ByteTransport::call_bytes_max) |
+/// | a message, which may take several calls | 64 MiB, and 256 MiB for all incomplete messages |
+/// | concurrent calls for one message | 32, each with its own timeout |
+/// | snapshot throughput | 8 MiB or 32 requests per round trip, and fewer if calls then take more than two round trips |
+/// | incoming snapshots | 256. Each expires after three `request_timeout_ms` without a call |
+/// | the buffer of an incoming snapshot | 32 KiB until its install begins, and then 8 MiB, plus one request |
+///
+/// A forwarded write must arrive within `read_timeout_ms`, however many calls it takes. [`RequestNetworkLimits`] has the limits of queues
+/// and timeouts.
 pub struct ByteNetwork<C: TypeConfig, K> {
     inner: Arc<Inner<C, K>>,
 }
@@ -132,8 +159,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     /// The network of node or host `id`, which peers reach at `node`. It rejects peers with another `cluster`
     /// name. Its tasks run on `runtime`, and end when the last clone is dropped.
     ///
-    /// If the address is not known yet, pass a placeholder: peers then use [the one in the
-    /// membership](crate::guide::network#a-nodes-own-address).
+    /// `node` is the [return address](crate::guide::custom_parts#a-nodes-own-address) in this node's calls.
+    ///
+    /// | `node` is | result |
+    /// | --- | --- |
+    /// | the address in the membership | Everything works at once |
+    /// | a placeholder, because the address is not known yet | A leader's first contact with a new node takes an election timeout longer |
+    /// | the new address of a node that has moved | Peers respond there until the membership has that address. With a placeholder, they could not respond |
+    /// | wrong, as is the one in the membership | `initialize` and `add_learner` fail with `JoinError::Silent`, whose reason names both addresses |
     pub fn new(
         runtime: impl AsyncRuntime,
         transport: impl ByteTransport<C>,

@@ -42,8 +42,8 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Delivers messages in order, and resolves when the peer's [`Raft::receive`] has returned.
     ///
     /// The network waits for at most three calls per peer: for small messages, bulk data, and responses without an address.
-    /// A [late call](crate::guide::network#sizes-and-timeouts) may stay open beside the next, which may wait for
-    /// it, as for a connection under a mutex. Bulk data needs a connection of its own.
+    /// A [late call](crate::guide::custom_parts#late-calls) may stay open beside the next, which may wait for
+    /// it, as for a connection under a mutex. Bulk data needs a connection of its own, so two per peer are enough.
     /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
     ///
     /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers, along with this node's id and
@@ -90,20 +90,31 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 }
 
 /// Limits of a [`RequestNetwork`] or a [`ByteNetwork`](crate::ByteNetwork).
+///
+/// Within them, the network chooses the size and the timeout of each call:
+///
+/// | situation | what the network does |
+/// | --- | --- |
+/// | A [`RequestTransport`] declares `message_bytes_max` | Fills a batch to a quarter of that limit, which leaves space for a text encoding. Sends a larger message alone, and splits an append that nears the limit |
+/// | Large calls fail, because of an undeclared limit or a thin link | Sends smaller calls, down to one entry, and larger ones again after successes |
+/// | A single entry keeps failing | Logs `raft.network.oversized`. The peer is unhealthy, and [`network_failure`](crate::MetricsWatch::network_failure) names the size |
+/// | A *stray* failure: a call fails now and then whatever its size, as at a busy proxy | Keeps the size of its calls, and does not back off. `ByteNetwork` repeats a failed piece of a large command or snapshot, except a command's last |
+///
+/// With errors in 5 % of the calls, writes, catch-up and snapshots keep over 70 % of their rate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestNetworkLimits {
     /// The maximum bytes queued per peer, separately for bulk and small messages. Further messages are dropped. Default
     /// 32 MiB.
     pub queue_bytes_max: u64,
     /// The maximum bytes of messages in flight per peer and class. A larger message is sent alone. The
-    /// transport's size limit and failed requests [lower it](crate::guide::network#sizes-and-timeouts).
+    /// transport's size limit and failed requests lower it.
     /// Default 4 MiB.
     pub request_bytes_max: u64,
     /// When a call without a response is cancelled. The next one begins
-    /// [earlier](crate::guide::network#sizes-and-timeouts).
+    /// [earlier](crate::guide::custom_parts#late-calls).
     /// Default 5000.
     pub request_timeout_ms: u64,
-    /// The maximum backoff after the first failure that is not [stray](crate::guide::network#sizes-and-timeouts). Default 20.
+    /// The maximum backoff after the first failure that is not stray. Default 20.
     pub backoff_ms_min: u64,
     /// The backoff doubles with each failure, up to this. Keep it below the election timeout, so that a returning peer
     /// hears from the leader in time. Default 200.
@@ -184,7 +195,7 @@ where
     }
 
     /// Reports unreachable peers to `raft`, which then sends them less, and derives the timeouts of calls
-    /// from its election timeout. Does not keep the node alive.
+    /// from its election timeout. Until then, each call has the whole `request_timeout_ms`. Does not keep the node alive.
     pub fn attach(&self, raft: &Raft<C>) {
         self.inner.lanes.attach(Arc::new(raft.downgrade()), raft.binding());
     }

@@ -13,6 +13,9 @@ use super::type_config::TypeConfig;
 #[doc(alias = "Precondition")]
 pub enum Condition {
     /// The leader is in this term. This fences the work of a deposed leader.
+    ///
+    /// A leader of an earlier term cannot know whether a session write is a retry that a later leader has applied, so it returns
+    /// `NotLeader` instead of `Outdated`.
     Term(Term),
     /// The log has no entry after this index, not even a new leader's no-op.
     NothingAfter(Index),

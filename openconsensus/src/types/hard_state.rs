@@ -31,7 +31,7 @@ pub struct HardState<C: TypeConfig> {
     pub contradicted_at: Option<LogId>,
     /// The index at which a majority found that this replica's state differs.
     pub diverged_at: Option<Index>,
-    /// By how much [log time](crate::guide::time) lags the wall clocks for good, because no majority has confirmed a downtime.
+    /// By how much [log time](crate::guide::reads#log-time) lags the wall clocks for good, because no majority has confirmed a downtime.
     pub forfeited_ms: u64,
 }
 

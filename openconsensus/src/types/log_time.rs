@@ -8,7 +8,7 @@ use super::ids::LogId;
 /// The leader's timestamp on an entry, in milliseconds since the Unix epoch. It is the same on all nodes, so a state
 /// machine may use it.
 ///
-/// It never decreases, and setting the leader's wall clock alone does not affect it. See [the guide](crate::guide::time) for
+/// It never decreases, and setting the leader's wall clock alone does not affect it. See [the guide](crate::guide::reads#log-time) for
 /// its accuracy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -49,7 +49,7 @@ struct Parts<C: TypeConfig> {
     outgoing: BTreeSet<C::NodeId>,
     nodes: BTreeMap<C::NodeId, C::Node>,
     cluster: ClusterId,
-    /// `None` unless a member has ever had a zone. The log may then still hold entries that only this release can read.
+    /// `None` unless a member has ever had a zone. The log may then still hold entries in membership format 2.
     zones: Option<Box<Zones<C::NodeId>>>,
     /// `incoming` as a list. Every write consults this and `members`, and short lists are faster than trees.
     voters: Box<[C::NodeId]>,
@@ -241,7 +241,7 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.cluster
     }
 
-    /// The store of a member or of a [recent former member](crate::guide::identity#former-members); the latest one, if its id has returned.
+    /// The store of a member or of a [recent former member](crate::guide::membership#former-members); the latest one, if its id has returned.
     #[inline]
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)

@@ -18,7 +18,7 @@ use crate::types::{Entry, HardState, LogId, Membership, MembershipAt, TypeConfig
 /// A lossless, versioned and checksummed encoding of everything that a store or transport carries.
 ///
 /// The codec `K` encodes the commands, node ids and nodes within a value, and the library encodes the rest, including the fields that
-/// later releases add. No type needs serde. The bytes do not delimit themselves, so a stream must frame them.
+/// later releases add. No type needs serde. Session rows are bytes already, and a `Schema` travels as text.
 ///
 /// ```
 /// # use openconsensus::*;
@@ -28,7 +28,15 @@ use crate::types::{Entry, HardState, LogId, Membership, MembershipAt, TypeConfig
 /// }
 /// ```
 ///
-/// The trait is sealed. See [the guide](crate::guide::serialization#the-byte-form).
+/// Each value starts with six bytes: a CRC-32, a version and its type.
+///
+/// * A value does not delimit itself. On a stream, send its length first, and limit the length that you accept.
+/// * A value does not name its codec. If two programs may differ in that, store or exchange [`EntryCodec::NAME`].
+/// * `Entries` and messages share one encoding of each batch among the disk and all peers. A single `Entry` is encoded on every call.
+/// * `LogId` and `InstallSnapshotResponse` have no type parameter. With a supplied codec, write `ByteForm::<App>::to_bytes::<K>(&id)`.
+/// * The cause inside a `Fatal` error keeps only its text.
+///
+/// The trait is sealed.
 pub trait ByteForm<C: TypeConfig>: Sized + sealed::Sealed<C> {
     /// Encodes the value.
     ///

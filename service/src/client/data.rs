@@ -28,8 +28,12 @@ use crate::{Application, CommandOf, Program, ResponseOf};
 
 /// A client of the application `A`. It finds the leader, and retries until its [timeout](ClientOptions::timeout).
 ///
-/// Clones share connections and the session, and calls run concurrently. Concurrent writes are merged on one stream. It
-/// dereferences to [`Admin`].
+/// Clones share connections and the session, and calls run concurrently. It dereferences to [`Admin`].
+///
+/// Concurrent writes of up to 16 KiB are merged into the requests of one stream, so the metric `requests_total` counts fewer requests than
+/// commands. If a request fails, its commands are retried one by one. The client keeps as many writes in flight as the cluster completes in
+/// about a third of the timeout, up to 2 MiB. Further writes queue, and fail with `Busy` if they cannot leave the queue in time. Once many
+/// callers have timed out, the client shortens the queue, and the writes beyond it fail with `Busy` too.
 pub struct Client<A> {
     admin: Admin,
     merger: Merger<Write>,

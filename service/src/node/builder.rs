@@ -84,7 +84,7 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// [Pins](openconsensus::guide::deploying#pin-the-cluster-id) the node to the cluster `id`. It then does not start
+    /// Pins the node to the cluster `id`, as `service/guide/deploying.md` explains. It then does not start
     /// on another cluster's directory. An empty node joins only that cluster, and never bootstraps. Set it once the cluster exists,
     /// and change it after a restore or recovery.
     pub fn require_cluster_id(mut self, id: ClusterId) -> Self {
@@ -234,6 +234,7 @@ impl<P: Service> NodeBuilder<P> {
     /// Serves the application's own gRPC services on the client port: `.services(|node| Services::default().with(server))`.
     ///
     /// They get the node's TLS, connection limit and cluster id check. [`NodeHandle::manage`] adds its request limit.
+    /// They must use this crate's version of tonic.
     pub fn services(mut self, services: impl Fn(&NodeHandle<P>) -> Services + Send + Sync + 'static) -> Self {
         self.services.push(Box::new(services));
         self

@@ -1,4 +1,4 @@
-//! The examples of the pages on testing and changing a service, and the module `testing`.
+//! The examples of the manual on testing and changing a service, and the module `testing`.
 
 use openconsensus_service::BoxError;
 use openconsensus_service::testing::Cluster;
@@ -165,19 +165,13 @@ fn upgrade_check_names_each_change_that_would_stop_a_node() {
 fn the_pages_show_this_code() {
     let squeeze = |text: &str| text.replace("pub(super)", "").split_whitespace().collect::<String>();
     let source = squeeze(include_str!("manual.rs"));
-    for page in [
-        include_str!("../../../openconsensus/guide/service_testing.md"),
-        include_str!("../../../openconsensus/guide/changing.md"),
-    ] {
-        let blocks: Vec<_> =
-            page.split("```").filter_map(|block| block.strip_prefix("rust,ignore\n")).collect();
-        assert!(!blocks.is_empty());
-        for block in blocks {
-            let (mut parts, code): (Vec<_>, Vec<_>) =
-                block.lines().partition(|line| line.starts_with("use "));
-            let code = code.concat();
-            parts.push(&code);
-            assert!(parts.iter().all(|part| source.contains(&squeeze(part))), "this is not tested:\n{block}");
-        }
+    let page = include_str!("../../guide/building.md");
+    let blocks: Vec<_> = page.split("```").filter_map(|block| block.strip_prefix("rust,ignore\n")).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        let (mut parts, code): (Vec<_>, Vec<_>) = block.lines().partition(|line| line.starts_with("use "));
+        let code = code.concat();
+        parts.push(&code);
+        assert!(parts.iter().all(|part| source.contains(&squeeze(part))), "this is not tested:\n{block}");
     }
 }

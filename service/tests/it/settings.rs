@@ -1,17 +1,17 @@
-//! The guide's reference of settings has every setting and flag, with its default.
+//! The manual's reference has every flag of `serve` with its default, and every default that differs from the library's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use clap::Args;
-use openconsensus::{Config, DeploymentId, HostOptions, StoreId};
+use openconsensus::Config;
 use openconsensus_service::cli::ServeArgs;
 use openconsensus_service::settings::ConfigArgs;
 use openconsensus_service::{Application, Autopilot};
 
 use crate::common::Counters;
 
-const PAGE: &str = include_str!("../../../openconsensus/guide/settings.md");
+const PAGE: &str = include_str!("../../guide/reference.md");
 
 /// Defaults by name, in their `Debug` form without `Some`. An empty one is not set.
 type Defaults = BTreeMap<String, String>;
@@ -32,28 +32,20 @@ fn names(cell: &str) -> impl Iterator<Item = String> {
 fn default_of(cell: &str) -> String {
     match (cell, cell.strip_suffix(" MiB")) {
         (_, Some(mib)) => (mib.parse::<u64>().unwrap() << 20).to_string(),
-        ("none", _) => String::new(),
         ("the program's name", _) => Counters::NAME.to_owned(),
         _ => cell.replace(',', ""),
     }
 }
 
-/// The settings that have a value in a column.
-fn column(index: usize) -> Defaults {
-    let rows = rows("setting").into_iter().filter(|row| !row[index].is_empty());
-    rows.map(|row| (names(row[0]).collect(), default_of(row[index]))).collect()
-}
-
 /// The fields of a struct and of the structs within it. `Debug` also shows the private ones.
 fn fields(value: &impl Debug) -> Defaults {
-    let no_ids = [format!("{:?}", DeploymentId::default()), format!("{:?}", StoreId::default())];
     let debug = format!("{value:?}").replace(" {", ",").replace(" }", "");
     let fields = debug.split(", ").filter_map(|field| field.split_once(": "));
     // Two only group other fields, and the others are unstable.
     let unlisted = ["tuning", "unstable", "former_members_max", "priorities_by_address"];
     let settings = fields.filter(|(name, _)| !unlisted.contains(name));
     let defaults = settings.map(|(name, value)| {
-        let is_unset = value == "None" || no_ids.iter().any(|id| id == value);
+        let is_unset = value == "None";
         let value = if is_unset { "" } else { value.trim_start_matches("Some(").trim_end_matches(')') };
         (name.to_owned(), value.to_lowercase())
     });
@@ -66,22 +58,19 @@ fn assert_documented(page: &Defaults, code: &Defaults) {
     let names: BTreeSet<_> = page.keys().chain(code.keys()).collect();
     let differing = names.into_iter().filter(|name| page.get(*name) != code.get(*name));
     let differences: Vec<_> = differing
-        .map(|name| format!("{name}: {:?} in settings.md, {:?} in the code", page.get(name), code.get(name)))
+        .map(|name| format!("{name}: {:?} in the manual, {:?} in the code", page.get(name), code.get(name)))
         .collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
 #[test]
-fn the_library_has_the_documented_settings() {
-    let mut code = fields(&Config::default());
-    code.extend(fields(&HostOptions::default()));
-    assert_documented(&column(1), &code);
-}
-
-#[test]
-fn a_service_has_the_documented_settings() {
-    let code = fields(&ConfigArgs::default().config());
-    assert_documented(&column(2), &code);
+fn a_service_differs_from_the_library_as_documented() {
+    let library = fields(&Config::default());
+    let mut code = fields(&ConfigArgs::default().config());
+    code.retain(|name, default| library[name] != *default);
+    let differing = rows("field that differs");
+    let page: Defaults = differing.iter().map(|row| (names(row[0]).collect(), default_of(row[1]))).collect();
+    assert_documented(&page, &code);
 }
 
 #[test]
@@ -101,9 +90,15 @@ fn serve_has_the_documented_flags_and_variables() {
         seconds.clone_into(code.get_mut(&format!("--autopilot-{time}-seconds")).expect("the flag exists"));
     }
 
-    let settings = rows("setting").into_iter().map(|row| (row[3], row[2]));
-    let others = rows("flag").into_iter().map(|row| (row[0], row[1]));
-    let flags = settings.chain(others);
-    let page = flags.flat_map(|(cell, default)| names(cell).map(move |name| (name, default_of(default))));
-    assert_documented(&page.collect(), &code);
+    let mut page = Defaults::new();
+    for row in rows("flag") {
+        page.extend(names(row[0]).map(|flag| (flag, default_of(row[1]))));
+    }
+    // The manual gives these flags the default of the field that they set.
+    let config = fields(&ConfigArgs::default().config());
+    for row in rows("field") {
+        let field: String = names(row[0]).collect();
+        page.extend(names(row[1]).map(|flag| (flag, config[&field].clone())));
+    }
+    assert_documented(&page, &code);
 }

@@ -11,8 +11,8 @@ use crate::tables::Tables;
 
 /// The application's part of a state machine: its tables, and the effect of its commands on them.
 ///
-/// [`FjallStateMachine`](crate::FjallStateMachine) provides transactions, the applied state, sessions, snapshots and recovery. The
-/// guide's chapter "Large state" has an example.
+/// [`FjallStateMachine`](crate::FjallStateMachine) provides transactions, the applied state, sessions, snapshots and recovery.
+/// [The guide](openconsensus::guide::supplied_stores) links to an example.
 #[doc(alias = "FSM")]
 pub trait Application<C: TypeConfig>: Send + 'static {
     /// Declares all tables of the state. Called once, when the state machine opens.

@@ -110,7 +110,7 @@ impl Database {
             // A whole filter or index can exceed a shard of the cache, and then every get reads it again.
             .filter_block_partitioning_policy(PartitioningPolicy::all(true))
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
-            // Affects only the unpartitioned filters of earlier releases.
+            // Affects only files with unpartitioned filters, which the format allows but this store does not write.
             .filter_block_pinning_policy(PinningPolicy::all(true));
         let tree = guarded(|| config.open())?;
         next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
@@ -258,7 +258,7 @@ impl Stored {
     }
 }
 
-/// Creates a database with one empty keyspace. Only earlier releases use the options that fjall stores in it.
+/// Creates a database with one empty keyspace. The store ignores the options that fjall keeps in it, and opens the tree directly.
 fn create_files(path: &Path) -> io::Result<()> {
     let options =
         || KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());

@@ -6,7 +6,43 @@
 //! - [`Backup`] reads a snapshot file.
 //!
 //! The store does its I/O on its own threads, so its futures run on any executor. Opening blocks. `FORMAT.md` in this crate specifies
-//! the files.
+//! the files. [The guide](openconsensus::guide::supplied_stores#redb-or-fjall) compares the store with redb, and links to a whole program.
+//!
+//! # Limits
+//!
+//! * **Snapshots are full copies**, which a node builds for each peer that needs one, and for each backup.
+//! * **Memory** is the block cache and two write buffers, or four during a snapshot. [`Options`] sets their sizes. Add the top-level index of
+//!   each file, and what the allocator retains. Snapshots are built, sent and installed as streams.
+//! * **A get** that misses the cache reads about 4 KiB each of filter, index and rows from the file that has the key, and a filter block
+//!   from each newer run. A large value enlarges its block, and the cache holds no block above [a limit](Options::cache_bytes): 1.6 MiB with
+//!   the default cache on 32 cores.
+//! * **Writes stall** while compaction lags by 12 flushes, or by as many bytes as the compacted state has.
+//! * **A crash** loses up to two write buffers, which the node replays from the log.
+//! * A key has at most 65,000 bytes, and a value 1 GiB. There is no range delete and no compression.
+//! * Each state machine has its own database and three threads, and a fourth while it flushes. It does not suit thousands of groups.
+//!
+//! # Disk space
+//!
+//! Give the store room for two write buffers, the log (128 MiB or more), and seven copies of the state. The last two are needed only if heavy
+//! writes continue during a snapshot or a long view.
+//!
+//! | use | times the state |
+//! | --- | --: |
+//! | the database, with overwritten rows that await compaction | 2 |
+//! | the output of a running compaction | 1 |
+//! | a snapshot that is being built, and an earlier one that you asked for | 2 |
+//! | files that compaction has replaced while a snapshot in progress still reads them | 2 |
+//!
+//! Three cases need more than the table shows:
+//!
+//! * **Each old view** holds the files that it reads, as a snapshot in progress does.
+//! * **An install** adds the new database while the old one still exists.
+//! * **Deleted rows keep their space for a while**, so count the state at its earlier size.
+//!
+//! The store notices deletes only when it measures the state: at a snapshot, or after entries as large as the database. If the state has
+//! halved, the store then compacts the whole database; otherwise compaction drops deleted rows as it reaches them. A full compaction reads
+//! every file and runs alone, so on a large state it can stall writes, and a shutdown waits for it. To free the space at once, call
+//! [`Raft::snapshot`](openconsensus::Raft::snapshot).
 //!
 //! # Durability
 //!

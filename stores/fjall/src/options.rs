@@ -12,7 +12,7 @@ pub struct Options {
     /// two buffers, and an old view or a snapshot in progress holds up to two more. Default 64 MiB.
     pub write_buffer_bytes: u64,
     /// How many snapshot files to keep, including the current one. With 0, or the default of 1, the state is
-    /// [stored once](openconsensus::guide::disk#a-state-that-is-stored-once). With more, the node also builds
+    /// [stored once](openconsensus::guide::sizing#a-state-that-is-stored-once). With more, the node also builds
     /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,
     /// Disk space to leave free. The store builds, receives and installs no snapshot that would use it. Default 64 MiB.

@@ -4,7 +4,7 @@
 //! `StoresBuilder::with_codec(dir, &identity, MessagePackCodec).open(application)`.
 //!
 //! - [`StoresBuilder`] opens all that a node needs in one directory: the state machine and a write-ahead log.
-//!   It takes any [`EntryCodec`](openconsensus::EntryCodec). Without one, it uses postcard.
+//!   It takes any [`EntryCodec`](openconsensus::EntryCodec).
 //! - [`RedbStateMachine`] runs an [`Application`], and provides transactions, sessions, snapshots and recovery.
 //! - [`RedbGroups`] runs it for thousands of Raft groups on one log and one database. [`group_commit`] is its writer.
 //! - [`RedbLog`] is a slower log in a single file. [`StoresBuilder::open_in_redb`] opens it together with the state machine.

@@ -15,7 +15,7 @@ pub struct Options {
     /// Fsyncs the state after this idle time. Default 200.
     pub state_sync_idle_ms: u64,
     /// How many snapshot files to keep, including the current one. With 0, or the default of 1, the state is
-    /// [stored once](openconsensus::guide::disk#a-state-that-is-stored-once), except in a group. With more, the node also builds
+    /// [stored once](openconsensus::guide::sizing#a-state-that-is-stored-once), except in a group. With more, the node also builds
     /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,
     /// Disk space to leave for the log, which stops the node if it runs out. The store builds, receives and installs no snapshot that

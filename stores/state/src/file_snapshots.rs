@@ -46,7 +46,31 @@ type Verify = dyn Fn(&Path) -> io::Result<()> + Send + Sync;
 ///
 /// Clones share the snapshots. Dropping the last one unlocks the directory, and fails the open streams.
 ///
-/// See [the guide](openconsensus::guide::state_machine#snapshots-as-files). `FORMAT.md` specifies the bytes.
+/// `FORMAT.md` specifies the bytes. [The tutorial](openconsensus::guide::own_state_machine) has an example.
+///
+/// # Use
+///
+/// 1. [Open](Self::open) it on a directory next to your database, and open the database at the path that
+///    [`prepare_state`](Self::prepare_state) returns.
+/// 2. In `build_snapshot`, call [`build`](Self::build) with a function that copies the database to [`CopyTarget::path`]. If the copy takes
+///    space, call [`CopyTarget::check_space`] first. If it has steps, call [`CopyTarget::flush`] between them.
+/// 3. In `install_snapshot`, call [`install`](Self::install) with a function that replaces the database, usually with
+///    [`CopySource::move_to`]. If you cannot close every handle of the database, load the copy in a transaction instead.
+/// 4. Forward `current_snapshot` to [`current`](Self::current), and `remove_snapshot` to [`remove`](Self::remove).
+/// 5. Verify the database's own checksums in [`verify_with`](Self::verify_with). Otherwise a file that was corrupt before the copy
+///    replaces a peer's healthy state.
+///
+/// Programs with and without `FileSnapshots` cannot read each other's snapshots or backups. If you move a running cluster to
+/// it, upgrade all nodes while none needs a snapshot, and then take a new backup.
+///
+/// # Failures
+///
+/// | failure | result |
+/// | --- | --- |
+/// | A transfer is interrupted, truncated or corrupt, or has an unsafe file name | The state and its snapshot are unchanged, and the leader resends |
+/// | The disk is too small, or fills meanwhile | The same. The error is `StorageFull`, with the size |
+/// | A stored file is corrupt or missing | The stream fails with its name, and the node builds another snapshot |
+/// | A crash during an install | The node starts with the old state, or finishes the install from its own disk |
 #[derive(Clone)]
 #[doc(alias("checkpoint", "directory"))]
 pub struct FileSnapshots<C: SendConfig> {

@@ -158,7 +158,7 @@ fn sync_existing<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     Disk::sync_folder(disk).map_err(|error| About(&disk.path("")).io(error))
 }
 
-/// Writes the seals that a crash or an earlier release has left out. Also rewrites the latest, whose fsync may have failed.
+/// Writes the seals that are missing, as after a crash. Also rewrites the latest, whose fsync may have failed.
 fn seal_older<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     let older = scan.segments.iter().zip(&scan.segment_ends).rev().skip(1);
     for (age, (segment, end)) in older.enumerate() {

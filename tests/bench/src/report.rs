@@ -305,8 +305,12 @@ impl Measured {
 
 /// The commit of the checkout that holds `directory`. Files that a benchmark run writes do not count as changes.
 fn commit(directory: &Path) -> String {
-    const OUTPUTS: [&str; 3] =
-        [":!/tests/bench/results", ":!/openconsensus/guide/benchmarks.md", ":!/README.md"];
+    const OUTPUTS: [&str; 4] = [
+        ":!/tests/bench/results",
+        ":!/tests/bench/README.md",
+        ":!/openconsensus/guide/performance.md",
+        ":!/README.md",
+    ];
     let git = |arguments: &[&str]| {
         let output = std::process::Command::new("git").args(arguments).current_dir(directory).output();
         let output = output.ok().filter(|output| output.status.success())?;

@@ -34,7 +34,8 @@ use nodes::Cluster;
 /// node stops. They can then [share a database](Disk::shared).
 ///
 /// The checks share the cluster, so those after a failed or excluded one are skipped, and those before a selected one run too.
-/// The commands come from `machines`, and the node ids from `network`.
+/// The commands come from `machines`, and the node ids from `network`. Nodes stop between store calls, so only the store suites test a crash
+/// during one. The bootstrap needs responses without an address, which [`check_network`](super::check_network) allows a network to drop.
 ///
 /// Call it inside the network's runtime, and pause that runtime's clock only if no part uses threads or sockets. Each wait is bounded
 /// by [`NetworkLimits::patience`](super::NetworkLimits::patience), and the election timeout is a fortieth of that.

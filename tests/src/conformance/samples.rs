@@ -21,7 +21,7 @@ pub trait Samples<C: TypeConfig> {
     /// The id of node `number`.
     ///
     /// The suites use the numbers 1 to 7. They also use 0 and the largest ones, up to `u64::MAX`, where those give distinct ids without
-    /// a panic. If your ids have a smaller range than their type, map `number` into it.
+    /// a panic. So panic for an id that your application reserves. If your ids have a smaller range than their type, map `number` into it.
     fn node_id(&self, number: u64) -> C::NodeId;
 
     /// The address of node `number`. The suites never connect to it.

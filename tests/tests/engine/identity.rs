@@ -169,7 +169,7 @@ fn acknowledgement_from_lost_disk_does_not_commit() {
 }
 
 /// The bootstrap node restarts on an early copy of the directory of node 3, in whose membership it is the only voter.
-/// Electing itself would create a second leader. Found by simulator seed 6118.
+/// Electing itself would create a second leader.
 #[test]
 fn bootstrap_node_on_copied_directory_does_not_elect_itself() {
     let mut cluster = bootstrapped();
@@ -409,7 +409,7 @@ fn unreachable_node_is_not_added() {
 }
 
 /// A removal needs no identity check. It must not cancel the timer of a pending check, which would then never complete
-/// and would block all later additions. Found by simulator seed 85.
+/// and would block all later additions.
 #[test]
 fn removal_does_not_cancel_pending_identity_check() {
     let mut cluster = bootstrapped();

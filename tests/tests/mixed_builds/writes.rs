@@ -27,7 +27,6 @@ fn lagging_follower_returns_leader_error() {
     });
 }
 
-/// Followers of earlier releases behave the same way, because they ignore the message with the reason.
 #[test]
 fn follower_that_misses_rejection_reason_returns_not_leader() {
     simulate(2, async |cluster| {

@@ -35,10 +35,9 @@ OBSERVE_SECONDS = 8
 
 
 def procedure(heading: str) -> str:
-    """The commands under a heading of the manual or the changelog."""
-    paths = ("openconsensus/guide/deploying.md", "CHANGELOG.md")
-    pages = "".join((SERVICE.parent / path).read_text() for path in paths)
-    sections = re.split(r"^#+ (.*)\n", pages, flags=re.MULTILINE)
+    """The commands under a heading of service/deploy/README.md."""
+    page = (SERVICE / "deploy/README.md").read_text()
+    sections = re.split(r"^#+ (.*)\n", page, flags=re.MULTILINE)
     (commands,) = re.findall(r"```sh\n(.*?)```", sections[sections.index(heading) + 1], flags=re.DOTALL)
     return str(commands)
 

@@ -1,4 +1,4 @@
-"""The Kubernetes procedures of the guide, run as written, with writes throughout."""
+"""The Kubernetes procedures of service/deploy/README.md, run as written, with writes throughout."""
 
 import shutil
 import subprocess

@@ -17,9 +17,9 @@ use tempfile::TempDir;
 use crate::nodes::{Cluster, Node, free_address, until};
 
 /// The pages with `console` blocks or tables of messages. The first is the runbook.
-static PAGES: LazyLock<[String; 4]> = LazyLock::new(|| {
-    let read = |name| fs::read_to_string(format!("../../openconsensus/guide/{name}.md")).unwrap();
-    ["operating", "service_membership", "service_recovery", "tls"].map(read)
+static PAGES: LazyLock<[String; 2]> = LazyLock::new(|| {
+    let read = |name| fs::read_to_string(format!("../../service/guide/{name}.md")).unwrap();
+    ["runbook", "members"].map(read)
 });
 
 /// The heading and text of each section that has commands.

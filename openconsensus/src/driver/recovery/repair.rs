@@ -56,7 +56,7 @@ pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
 /// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
 /// clients.
 ///
-/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::time#fencing-tokens) keep growing.
+/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::reads#fencing-tokens) keep growing.
 ///
 /// Work on a copy of the data directory. After an error or interruption the stores may belong to neither cluster; call
 /// this again.
@@ -116,7 +116,7 @@ where
 /// first the only member. Reopen its stores and start it. Start the others with empty stores, and add them with
 /// [`Raft::change_membership`](crate::Raft::change_membership), which sends them the state.
 ///
-/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::time#fencing-tokens) keep growing.
+/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::reads#fencing-tokens) keep growing.
 ///
 /// The original cluster is unaffected: the two reject each other's messages.
 ///

@@ -1,7 +1,7 @@
 //! The serde form of a membership.
 //!
 //! Format 1 has seven fields, and is written until a member gets a zone. Format 2 has [`FORMAT_2`] in place of the cluster id, and an
-//! eighth field. A positional format such as postcard learns from that marker whether the field follows. An earlier release that ignored
+//! eighth field. A positional format such as postcard learns from that marker whether the field follows. A reader of format 1 that ignored
 //! the field would find itself in another cluster, instead of leading without the rule for zones.
 
 use std::collections::{BTreeMap, BTreeSet};

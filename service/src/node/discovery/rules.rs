@@ -1,6 +1,6 @@
 //! The decisions of discovery, as pure functions.
 //!
-//! `openconsensus/guide/discovery.md` and this directory's README give the reasons.
+//! This directory's README gives the reasons.
 //! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
 use std::collections::{BTreeMap, BTreeSet};

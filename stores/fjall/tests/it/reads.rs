@@ -46,7 +46,7 @@ fn bytes_per_get(tables: &Tables, row: u32) -> u64 {
     (read() - before) / 10
 }
 
-/// Opens the database of a closed state with fjall alone, as earlier releases do.
+/// Opens the database of a closed state with fjall alone, which uses the options that the database keeps.
 fn with_fjall<T>(dir: &Path, call: impl FnOnce(&Keyspace) -> T) -> T {
     let database = Database::builder(dir.join("state.fjall/1")).worker_threads_unchecked(0).open().unwrap();
     call(&database.keyspace("state", || panic!("the keyspace is missing")).unwrap())

@@ -1,4 +1,4 @@
-//! The manual's job queue, on nodes that start as in its three-node program, and are killed and replaced.
+//! The example job queue, on nodes that start as in the example `three_nodes`, and are killed and replaced.
 
 #[path = "../../examples/jobs/queue.rs"]
 mod queue;

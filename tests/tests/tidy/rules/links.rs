@@ -105,7 +105,7 @@ fn the_book_uses_portable_links_and_names_no_page_without_one() {
             found.add(*line, "names a page without a link");
         }
     }
-    let path = "openconsensus/guide/time.md";
+    let path = "openconsensus/guide/zones.md";
     check(
         rule,
         &[
@@ -139,7 +139,10 @@ fn code_names_only_chapters_and_headings_that_exist() {
             let Some(rest) = after.strip_prefix("::").or(after.strip_prefix('/')) else { continue };
             let name = rest.split(|c| !is_part(c)).next().unwrap_or("").trim_end_matches('.');
             let (chapter, heading) = name.split_once('#').unwrap_or((name, ""));
-            let page = sources().get(&format!("{BOOK}/{}.md", chapter.trim_end_matches(".md")));
+            // Only the library's book is in rustdoc.
+            let is_of_service = before.ends_with("service/guide") || before.ends_with("../guide") && source.is_under("service");
+            let book = if is_of_service { "service/guide" } else { BOOK };
+            let page = sources().get(&format!("{book}/{}.md", chapter.trim_end_matches(".md")));
             let exists =
                 page.is_some_and(|page| heading.is_empty() || page.markdown.anchors.contains(heading));
             if !exists && (chapter.ends_with(".md") || !heading.is_empty()) {

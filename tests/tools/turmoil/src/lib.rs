@@ -1,4 +1,12 @@
 //! Three nodes under turmoil, with crashes and partitions. A seed repeats every call, byte for byte.
+//!
+//! `cargo test` in this directory runs it. To get the same in your own simulation:
+//!
+//! * Wrap `TokioRuntime`, and take `seed` and `wall_clock` from the simulation. Set turmoil's `rng_seed` too.
+//! * Implement a `ByteTransport` on `turmoil::net`.
+//! * Use stores without threads, and create them outside the host, so that they survive a crash.
+//! * Run one simulation at a time in a process. The order in which a crash drops tasks depends on tokio's
+//!   process-wide task ids, which this file aligns before each run.
 #![cfg(test)]
 
 use std::io;

@@ -28,7 +28,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.term == 0 || !self.has_never_joined() {
             return;
         }
-        // A node that has created its cluster stores no claim, and neither did releases before 0.2.0.
+        // A node that has created its cluster stores no claim, and the hard state of 0.1.9 has none.
         if self.claimed_by.is_none() {
             self.claimed_by = self.log.membership().cluster();
         }

@@ -1,4 +1,4 @@
-//! Bounds the former members that a membership records. [The guide](crate::guide::identity#former-members) lists what depends on them.
+//! Bounds the former members that a membership records. [The guide](crate::guide::membership#former-members) lists what depends on them.
 //!
 //! A membership does not say in which order its former members left, so each node notes that in memory. Those that it finds at its start or
 //! in a snapshot count as removed at that moment. That can only prolong their records.

@@ -35,7 +35,10 @@ mod tests {
 
     #[test]
     fn every_figure_has_a_block() {
-        let document = include_str!("../../../../../openconsensus/guide/benchmarks.md");
+        let document = concat!(
+            include_str!("../../../../../openconsensus/guide/performance.md"),
+            include_str!("../../../README.md"),
+        );
         for figure in crate::figures::all() {
             assert!(document.contains(&format!("{BEGIN}{} -->", figure.benchmark)), "{}", figure.benchmark);
         }

@@ -1,4 +1,4 @@
-//! Writes the results in `tests/bench/results` into openconsensus/guide/benchmarks.md and README.md.
+//! Writes the results in `tests/bench/results` into openconsensus/guide/performance.md, tests/bench/README.md and README.md.
 //!
 //! ```sh
 //! cargo run -p openconsensus-bench --bin publish             # `tests/bench/run --publish` does this last
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
 fn run(is_check: bool) -> Result<(), Failure> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let reports = results::read(&root.join("tests/bench/results"))?;
-    for name in ["openconsensus/guide/benchmarks.md", "README.md"] {
+    for name in ["openconsensus/guide/performance.md", "tests/bench/README.md", "README.md"] {
         let old = std::fs::read_to_string(root.join(name)).map_err(|error| format!("{name}: {error}"))?;
         let new = documents::filled(&old, |block| tables::block(&reports, block));
         let new = new.map_err(|error| format!("{name}: {error}"))?;
