@@ -177,7 +177,7 @@ settings! {
         #[allowed(1..=1_000_000, MEMORY)]
         pub inflight_appends_max: u64,
         /// The maximum unacknowledged bytes per peer. Raise it for a long round trip, together with
-        /// [the network's window](crate::guide::sizing#networks).
+        /// [the network's window](crate::guide::sizing#networks). The groups of a [`Host`](crate::Host) share one such limit for the catch-up of a peer host.
         #[default(16 * MIB)]
         #[allowed(config.tuning.append_bytes_max..=TIB, MEMORY)]
         pub inflight_bytes_max: u64,
@@ -209,7 +209,7 @@ settings! {
         #[allowed(0..=50, "jitter must not more than double the snapshot rate")]
         pub snapshot_jitter_percent: u64,
         /// Caps the size of the entries that `log_keep_entries` retains. The size of a recovered log is estimated.
-        /// [`u64::MAX`] means no limit.
+        /// [`u64::MAX`] means no limit. A [host](crate::guide::groups#what-groups-share) may retain less.
         #[default(128 * MIB)]
         pub log_keep_bytes: u64,
         /// How many entries that the snapshot covers may be retained for a peer that is slow, absent or receiving a
@@ -244,8 +244,8 @@ settings! {
         #[default(300_000)]
         #[allowed(100..=86_400_000, TIMEOUT)]
         pub snapshot_install_timeout_ms: u64,
-        /// The maximum concurrent snapshot sends, and separately installs, per node or [`Host`](crate::Host). Voters go first, and
-        /// one may exceed a limit that learners alone fill. Lower it for slow disks.
+        /// The maximum concurrent snapshot sends, and separately installs and automatic builds, per node or [`Host`](crate::Host). Voters
+        /// go first, and one may exceed a limit that learners alone fill. Lower it for slow disks.
         #[default(8)]
         #[allowed(1..=1000, TRANSFERS)]
         pub snapshots_max: u64,

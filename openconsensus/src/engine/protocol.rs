@@ -241,8 +241,7 @@ impl<C: TypeConfig> Engine<C> {
         let first_hard_state = recovered.first_hard_state();
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
         let log = Log::recover(&recovered)?;
-        let policy = Policy::new(now, &log);
-        let mut rng = Rng::new(recovered.seed);
+        let (policy, mut rng) = (Policy::new(now, &log), Rng::new(recovered.seed));
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
         let promise = Promise::after_start(&config, &recovered, &log, now).map(Box::new);

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use futures::future::{join_all, pending};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, RaftStateMachine, Sessions, Snapshot, SnapshotMeta,
+    AppliedState, ApplyBatch, BoxFuture, Config, GroupId, Groups, Host, RaftStateMachine, Sessions, Snapshot,
+    SnapshotMeta,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{KvReader, MemLog, MemStateMachine};
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimApplication, SimCluster, SimOptions};
-use openconsensus_tests::{StateKind, put};
+use openconsensus_tests::{MemNetwork, StateKind, put};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -145,6 +146,50 @@ fn graceful_stop_just_after_a_write_leaves_nothing_to_replay() {
             assert_eq!(applied_after_start(cluster, id, 20).await, 0, "node {id}, seed {seed}");
         });
     }
+}
+
+/// The stores of one group, which are those of node 1.
+#[derive(Clone)]
+struct OneGroup(Arc<Volatile>);
+
+impl Groups<Kv> for OneGroup {
+    type Log = MemLog<Kv>;
+    type StateMachine = Machine;
+
+    async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        Ok(vec![(7, 1)])
+    }
+
+    async fn open(&self, _: GroupId, id: u64) -> io::Result<(MemLog<Kv>, Machine)> {
+        let (log, machine, _) = self.0.open(id);
+        Ok((log, machine))
+    }
+
+    async fn remove(&self, _: GroupId) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[test]
+fn shutdown_of_a_host_leaves_nothing_to_replay() {
+    let (sim, groups) =
+        (Sim::new(1), OneGroup(Volatile(KvApplication::new(StateKind::Volatile), Arc::default()).into()));
+    let network = MemNetwork::on(sim.world().any(), 1);
+    let start = async || {
+        Host::start(1, Config::default(), sim.world(), network.node(1), groups.clone()).await.unwrap()
+    };
+    let applied = || groups.0.1.lock().unwrap().applied_by.len();
+    sim.run(async {
+        let host = start().await;
+        host.get(7).unwrap().initialize([(1, groups.0.address(1))].into()).await.unwrap();
+        host.get(7).unwrap().session().write(&put("a", "")).await.unwrap();
+        host.shutdown().await;
+        assert_eq!(applied(), 1);
+        let host = start().await;
+        host.get(7).unwrap().session().write(&put("b", "")).await.unwrap();
+        assert_eq!(applied(), 2, "the first command is not applied again");
+        host.shutdown().await;
+    });
 }
 
 #[test]

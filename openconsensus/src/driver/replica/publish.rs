@@ -51,6 +51,7 @@ struct Summary<C: TypeConfig> {
     membership: LogId,
     standing: Standing,
     snapshot: LogId,
+    has_lost_data: bool,
 }
 
 impl<C: TypeConfig> Replica<C> {
@@ -200,6 +201,7 @@ impl<C: TypeConfig> Summary<C> {
             membership: engine.membership_at().log_id,
             standing,
             snapshot: engine.snapshot(),
+            has_lost_data: standing == Standing::Outsider && engine.loss_fault().is_some(),
         }
     }
 }

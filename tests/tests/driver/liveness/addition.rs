@@ -137,3 +137,21 @@ fn drain_keeps_a_discarded_node_that_a_leader_contacts_meanwhile() {
         assert!(0 < kept, "the drain has won every race");
     });
 }
+
+#[test]
+fn replacement_ends_although_its_forwarded_request_is_lost() {
+    in_both_modes(async |fleet| {
+        fleet.bootstrap(1, &[1, 2, 3]).await.write(1).await.unwrap();
+        fleet.open(1, 4).await;
+        let mut is_first = true;
+        fleet.set_filter(move |_, _, message| {
+            !(matches!(message.body, Body::ChangeRequest { .. }) && std::mem::take(&mut is_first))
+        });
+        fleet.live(1, 2).unwrap().replace(3, 4, 0, 60 * TIMEOUT).await.unwrap();
+        fleet
+            .soon("the voters", || {
+                fleet.leader(1).unwrap().membership.membership.voters() == &[1, 2, 4].into()
+            })
+            .await;
+    });
+}

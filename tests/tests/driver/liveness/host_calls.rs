@@ -174,8 +174,10 @@ fn every_call_ends_or_logs_what_it_waits_for() {
                     (Outcome::Waits(cause), None) => warnings.concat().contains(cause),
                     _ => false,
                 };
-                let is_slow = Duration::from_millis(fleet.config.tuning.write_stall_timeout_ms) <= took;
-                if !is_expected || warnings.len() != usize::from(is_slow) {
+                // A call that ends at the very instant of the warning may come first.
+                let timeout = Duration::from_millis(fleet.config.tuning.write_stall_timeout_ms);
+                let owed = usize::from(timeout < took)..=usize::from(timeout <= took);
+                if !is_expected || !owed.contains(&warnings.len()) {
                     let found = format!("{result:?} after {took:?}, with {warnings:?}");
                     wrong
                         .borrow_mut()

@@ -131,21 +131,21 @@ fn groups_share_one_window_for_the_catch_up_of_a_host() {
 fn replicas_that_acknowledge_nothing_do_not_keep_the_window() {
     with(defaults(), async |fleet| {
         leave_behind(fleet, 4).await;
-        let is_open = Arc::new(Mutex::new(false));
-        let admits_last = is_open.clone();
-        fleet.set_filter(move |_, to, message| match (&message.body, message.recipient.group) {
-            (Body::Append { .. }, 4) if to == 3 => *admits_last.lock().unwrap(),
+        // The others take the window before group 4 asks for it, and respond to nothing but the probe.
+        let (world, mut has_entries) = (fleet.world.clone(), [false; 5]);
+        let admits_last_at = world.elapsed() + 4 * TIMEOUT;
+        fleet.set_filter(move |from, to, message| match (&message.body, message.recipient.group as usize) {
+            (Body::Append { .. }, 4) if to == 3 => admits_last_at <= world.elapsed(),
+            (Body::Append { entries, .. }, group) if to == 3 => {
+                has_entries[group] |= !entries.is_empty();
+                true
+            }
+            (Body::AppendResponse { .. }, group) if from == 3 => !has_entries[group],
             _ => true,
         });
         fleet.restart(3).await;
-        fleet
-            .soon("the first entries", || {
-                (1..=3).all(|group| 0 < fleet.leader(group).unwrap().peers[&3].inflight_bytes)
-            })
-            .await;
-        (1..=3).for_each(|group| fleet.replica(group, 3).unwrap().log_faults.stall());
-        fleet.world.let_pass(TIMEOUT).await;
-        *is_open.lock().unwrap() = true;
+        fleet.world.let_pass(6 * TIMEOUT).await;
+        assert_eq!(fleet.replica(4, 3).unwrap().count.get(), 0, "the window is not full");
         let has_caught_up = || fleet.replica(4, 3).unwrap().count.get() == 128;
         fleet.until(3 * STALL_TIMEOUT, ms(100), "the catch-up of group 4", &has_caught_up).await;
     });

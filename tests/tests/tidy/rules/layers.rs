@@ -40,6 +40,7 @@ const CORE: &[&str] = &[
     "driver",
     "raft",
     "host",
+    "transport::fair_queue",
     "transport::receiver",
     "transport::request_network",
     "transport::byte_network",

@@ -140,7 +140,8 @@ fn code_names_only_chapters_and_headings_that_exist() {
             let name = rest.split(|c| !is_part(c)).next().unwrap_or("").trim_end_matches('.');
             let (chapter, heading) = name.split_once('#').unwrap_or((name, ""));
             // Only the library's book is in rustdoc.
-            let is_of_service = before.ends_with("service/guide") || before.ends_with("../guide") && source.is_under("service");
+            let is_of_service = before.ends_with("service/guide")
+                || before.ends_with("../guide") && source.is_under("service");
             let book = if is_of_service { "service/guide" } else { BOOK };
             let page = sources().get(&format!("{book}/{}.md", chapter.trim_end_matches(".md")));
             let exists =

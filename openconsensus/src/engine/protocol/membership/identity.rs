@@ -141,7 +141,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// This node's own fault, if it has lost data. A [disowned](Self::disown_store) store knows that from its
     /// log, and so also after a restart.
-    pub(in crate::engine) fn loss_fault(&self) -> Option<HealthFault> {
+    pub(crate) fn loss_fault(&self) -> Option<HealthFault> {
         let is_disowned =
             self.log.membership().store(self.id).is_some_and(|store| store.next() == self.store);
         let is_lost = is_disowned || self.is_loss_revealed && self.leader().is_none();
