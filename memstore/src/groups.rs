@@ -26,6 +26,7 @@ struct Disk {
 #[derive(Clone, Debug)]
 struct Stored {
     id: u64,
+    data: Vec<u8>,
     log: MemLog<Kv>,
     disk: KvDisk,
     reader: KvReader,
@@ -56,9 +57,19 @@ impl Groups<Kv> for MemGroups {
     }
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(MemLog<Kv>, MemStateMachine)> {
+        self.open_with_data(group, id, &[]).await
+    }
+
+    async fn open_with_data(
+        &self,
+        group: GroupId,
+        id: u64,
+        data: &[u8],
+    ) -> io::Result<(MemLog<Kv>, MemStateMachine)> {
         let mut disk = self.lock();
         let stored = disk.groups.entry(group).or_insert_with(|| Stored {
             id,
+            data: data.to_vec(),
             log: MemLog::new(),
             disk: KvDisk::new(),
             reader: KvReader::default(),
@@ -66,6 +77,10 @@ impl Groups<Kv> for MemGroups {
         let state_machine = MemStateMachine::persistent(&stored.disk);
         stored.reader = state_machine.reader();
         Ok((stored.log.clone(), state_machine))
+    }
+
+    fn application_data(&self, group: GroupId) -> Vec<u8> {
+        self.lock().groups.get(&group).map(|stored| stored.data.clone()).unwrap_or_default()
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {

@@ -192,6 +192,14 @@ pub enum OpenError<C: TypeConfig> {
         /// This host.
         host: C::NodeId,
     },
+    /// The application data exceeds [`APPLICATION_DATA_BYTES_MAX`](crate::APPLICATION_DATA_BYTES_MAX). Pass a key to it instead.
+    #[error("the group's application data has {bytes} bytes, and at most {limit} are allowed")]
+    DataTooLong {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        limit: usize,
+    },
     /// The host or its runtime has stopped. Start a new host.
     #[error("the host has stopped: start a new one")]
     Stopped,

@@ -61,6 +61,9 @@ pub enum HealthFault {
     /// It is the only voter of its cluster, and another cluster has called it as a member within ten maximum election timeouts. It may
     /// have lost its disk, and bootstrapped while it was cut off. It serves on, because the other cluster may be a retired one.
     OtherCluster,
+    /// It has no leader, and the [hosts](crate::Host) of so many voters have [deleted](crate::Groups::was_removed) them that the rest
+    /// are no quorum. Its group was deleted, or has moved without telling it.
+    PeersDeleted,
 }
 
 impl HealthFault {
@@ -82,6 +85,7 @@ impl HealthFault {
         Self::InstallStalled,
         Self::Diverged,
         Self::OtherCluster,
+        Self::PeersDeleted,
     ];
 
     /// A stable name for metric labels and JSON, such as `apply_stalled`.
@@ -103,6 +107,7 @@ impl HealthFault {
             Self::InstallStalled => "install_stalled",
             Self::Diverged => "diverged",
             Self::OtherCluster => "other_cluster",
+            Self::PeersDeleted => "peers_deleted",
         }
     }
 
@@ -120,6 +125,10 @@ impl HealthFault {
             Self::OtherCluster => {
                 "if that cluster is the live one, stop this node, keep its data, and replace it there; otherwise stop that \
                  cluster, or correct the address in its membership"
+            }
+            Self::PeersDeleted => {
+                "remove it from its host if its group was deleted, or a current member reports it as removed; otherwise keep its \
+                 data, which may be the last copy"
             }
             Self::DiskStalled => "check the disk of its log, and replace the node if the disk has failed",
             Self::DiskSlow => "give it a faster or less busy disk",
@@ -175,6 +184,7 @@ impl fmt::Display for HealthFault {
             Self::OtherCluster => {
                 "it is the only voter of its cluster, and another cluster calls it as a member"
             }
+            Self::PeersDeleted => "too many of the voters that it knows were deleted from their hosts",
         })
     }
 }

@@ -40,7 +40,7 @@ use crate::types::{GroupId, HostIdentity, TypeConfig};
 pub use crate::driver::monitor::PeerHost;
 pub use groups::Groups;
 pub use identity::DeploymentMismatch;
-use opener::{NodeOpener, Opener};
+use opener::{NodeOpener, Opener, check_data};
 pub use options::HostOptions;
 pub use placement::GroupChanges;
 use start_wait::StartWait;
@@ -272,21 +272,45 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// The stores cannot be opened, the group has another node here, or this node was removed here. Other groups are unaffected.
     pub async fn open(&self, group: GroupId, id: C::NodeId) -> Result<Raft<C>, OpenError<C>> {
+        self.open_with_data(group, id, &[]).await
+    }
+
+    /// Like [`open`](Self::open), and gives a new node its application data: what a host must know to open the group's state machine,
+    /// such as a tenant's name. An existing node keeps the data that it was created with.
+    ///
+    /// The node's invitations carry the data, so each node that it adds is created with the same. It is not in the log, and never changes.
+    /// The stores must [keep it](Groups::open_with_data), as the supplied ones do.
+    ///
+    /// # Errors
+    ///
+    /// `data` exceeds [`APPLICATION_DATA_BYTES_MAX`](crate::APPLICATION_DATA_BYTES_MAX), or as for `open`.
+    pub async fn open_with_data(
+        &self,
+        group: GroupId,
+        id: C::NodeId,
+        data: &[u8],
+    ) -> Result<Raft<C>, OpenError<C>> {
+        check_data(data)?;
         if C::host(id) != self.inner.id {
             return Err(OpenError::OtherHost { id, host: self.inner.id });
         }
-        let raft = self.inner.waiting.for_stores("open", group, self.find_or_open(group, id)).await?;
+        let raft = self.inner.waiting.for_stores("open", group, self.find_or_open(group, id, data)).await?;
         if raft.id() == id { Ok(raft) } else { Err(OpenError::OtherNode { id, present: raft.id() }) }
     }
 
     /// The running node of `group`, whatever its id. Opens node `id` if there is none.
-    async fn find_or_open(&self, group: GroupId, id: C::NodeId) -> Result<Raft<C>, OpenError<C>> {
+    async fn find_or_open(
+        &self,
+        group: GroupId,
+        id: C::NodeId,
+        data: &[u8],
+    ) -> Result<Raft<C>, OpenError<C>> {
         loop {
             let receiver = match self.inner.find(group) {
                 Found::Running(raft) => return Ok(raft),
                 Found::Busy(receiver) => receiver,
                 Found::Absent(receiver) => {
-                    self.inner.opener.open(self.inner.clone(), group, id);
+                    self.inner.opener.open(self.inner.clone(), group, id, data.into());
                     receiver
                 }
             };

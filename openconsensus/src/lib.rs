@@ -115,6 +115,7 @@ pub use error::{
 };
 pub use health::{Health, HealthFault};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
+pub use message::rules::APPLICATION_DATA_BYTES_MAX;
 pub use message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
 pub use monitoring::leadership::LeadershipEvent;
 pub use monitoring::metrics::{RaftMetrics, RoleName, Standing};

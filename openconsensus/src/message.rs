@@ -313,6 +313,8 @@ pub enum Body<C: TypeConfig> {
     Host(Box<HostMessage>),
     /// A message of a replica comparison.
     Compare(Box<Compare>),
+    /// A host has deleted the node to which a `VoteRequest` or `RemovalQuery` was sent, and responds in its name.
+    Deleted,
     /// A message of a later release, decoded from the byte form. A node ignores it.
     Unknown,
 }

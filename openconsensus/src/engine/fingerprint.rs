@@ -232,7 +232,7 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
             Self::ChangeResponse { number, answer } => to.value((number, answer.as_ref().ok())),
             Self::TimeoutNow | Self::TimeoutNowDeclined | Self::TransferDrained | Self::TransferAborted => {}
             // Only the driver times stores.
-            Self::RemovalQuery | Self::Speed(_) | Self::Unknown => {}
+            Self::RemovalQuery | Self::Deleted | Self::Speed(_) | Self::Unknown => {}
             Self::WriteRejected { number, rejection } => to.value((number, rejection)),
             Self::TransferBegun { target } => to.node(target),
             Self::TrialInvitation { is_to_lead: flag }

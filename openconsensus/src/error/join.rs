@@ -60,9 +60,9 @@ pub enum JoinError<C: TypeConfig> {
     /// The id belongs to a member that has lost its data, or to a former member and this node cannot
     /// [take it](crate::guide::membership#reusing-a-node-id).
     #[error(
-        "the id {id} was used before in this cluster; start the node under an id that was never used. To reuse \
-         the id, remove it from the cluster, and start the node with newly created stores; see \"Reusing a node id\" \
-         in the book"
+        "the id {id} was used before in this cluster; start the node under an id that was never used. Outside \
+         Multi-Raft, you can also remove the id from the cluster, and start the node with newly created stores; see \
+         \"Reusing a node id\" in the book"
     )]
     IdUsed {
         /// The id.

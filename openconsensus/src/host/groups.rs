@@ -8,7 +8,7 @@ use crate::storage::{RaftLogStorage, RaftStateMachine};
 use crate::types::{GroupId, TypeConfig};
 
 /// Lists, opens and deletes the log and state machine of each group on a host. `HostLog` in `openconsensus-wal`
-/// provides one shared log for all groups.
+/// provides one shared log for all groups, and its `WalGroups` implements this trait around your state machines.
 #[doc(alias = "GroupStorage")]
 pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// The log of a node.
@@ -33,6 +33,25 @@ pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         id: C::NodeId,
     ) -> impl Future<Output = io::Result<(Self::Log, Self::StateMachine)>> + MaybeSend;
 
+    /// As [`open`](Self::open). A node that this call creates stores `data` as its [application data](Self::application_data),
+    /// atomically with its id. An existing node keeps its own. The host opens every node through this method.
+    ///
+    /// The default calls `open`, and drops the data. A wrapper must forward it.
+    fn open_with_data(
+        &self,
+        group: GroupId,
+        id: C::NodeId,
+        _data: &[u8],
+    ) -> impl Future<Output = io::Result<(Self::Log, Self::StateMachine)>> + MaybeSend {
+        self.open(group, id)
+    }
+
+    /// The [application data](crate::Host::open_with_data) that the node of `group` was created with. Called after each successful open.
+    /// The default is empty. A wrapper must forward it.
+    fn application_data(&self, _group: GroupId) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Deletes a group's stores, which are closed. It must be idempotent, because a failed removal may be retried. The host
     /// never cancels it, and makes no other call for the group meanwhile, except [`invited`](Self::invited).
     ///
@@ -47,7 +66,8 @@ pub trait Groups<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     }
 
     /// Whether node `id` of `group` was [removed](Self::remove) here, and [`open`](Self::open) has not created it again. The host then
-    /// refuses to open it, because it would come back empty. The default, `false`, suits only stores that never remove a group.
+    /// refuses to open it, because it would come back empty. It also tells [former peers](crate::HealthFault::PeersDeleted) that still call
+    /// the node. The default, `false`, suits only stores that never remove a group.
     fn was_removed(&self, _group: GroupId, _id: C::NodeId) -> bool {
         false
     }

@@ -12,7 +12,10 @@ use futures::FutureExt;
 use crate::config::ValidConfig;
 use crate::driver::HostContext;
 use crate::error::{OpenError, panic_text};
+use crate::message::Message;
+use crate::message::rules::APPLICATION_DATA_BYTES_MAX;
 use crate::network::RaftNetwork;
+use crate::network::panics::contain;
 use crate::raft::Raft;
 use crate::runtime::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync};
 use crate::sync::lock;
@@ -21,12 +24,17 @@ use crate::types::{GroupId, TypeConfig};
 use super::{Groups, Inner, Stored};
 
 pub(super) trait Opener<C: TypeConfig>: MaybeSend + MaybeSync {
-    /// Opens a node in a new task, and reports the result to [`Inner::opened`].
-    fn open(&self, host: Arc<Inner<C>>, group: GroupId, id: C::NodeId);
+    /// Opens a node in a new task, and reports the result to [`Inner::opened`]. Only a new node takes `data`.
+    fn open(&self, host: Arc<Inner<C>>, group: GroupId, id: C::NodeId, data: Box<[u8]>);
 
     fn remove(&self, group: GroupId) -> BoxFuture<'static, io::Result<()>>;
 
     fn accepts_invitation(&self, group: GroupId, id: C::NodeId) -> bool;
+
+    fn was_removed(&self, group: GroupId, id: C::NodeId) -> bool;
+
+    /// Sends on the inbound route of `host`.
+    fn respond(&self, host: C::NodeId, messages: Vec<Message<C>>);
 
     fn now(&self) -> Instant;
 
@@ -63,7 +71,7 @@ where
     N: RaftNetwork<C>,
     G: Groups<C>,
 {
-    fn open(&self, host: Arc<Inner<C>>, group: GroupId, id: C::NodeId) {
+    fn open(&self, host: Arc<Inner<C>>, group: GroupId, id: C::NodeId, data: Box<[u8]>) {
         let Self { config, runtime, network, groups } = self;
         let (config, network, groups) = (config.clone(), network.clone(), groups.clone());
         let start = runtime.clone();
@@ -90,10 +98,12 @@ where
                 stopped.shutdown().await;
             }
             lock(&host.unopened).insert((group, id));
-            let stores = groups.open(group, id).await.map_err(failed)?;
+            let stores = groups.open_with_data(group, id, &data).await.map_err(failed)?;
             lock(&host.stored).insert(group, Stored::Node(id));
             host.forget_unopened(group);
-            let context = HostContext { id, group, host_state: host.state.clone() };
+            let data = groups.application_data(group).into_boxed_slice();
+            check_data(&data)?;
+            let context = HostContext { id, group, data, host_state: host.state.clone() };
             let shared = host.workers.start(context, config, start, &*network, stores).await;
             shared.map(|shared| Raft::new(shared, host.binding.clone())).map_err(OpenError::Start)
         };
@@ -114,6 +124,14 @@ where
         self.groups.invited(group, id)
     }
 
+    fn was_removed(&self, group: GroupId, id: C::NodeId) -> bool {
+        self.groups.was_removed(group, id)
+    }
+
+    fn respond(&self, host: C::NodeId, messages: Vec<Message<C>>) {
+        let _ = contain(host, || self.network.send(host, None, messages));
+    }
+
     fn now(&self) -> Instant {
         self.runtime.now()
     }
@@ -125,4 +143,10 @@ where
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         self.runtime.spawn(task);
     }
+}
+
+/// Checks that an invitation can carry `data`.
+pub(super) fn check_data<C: TypeConfig>(data: &[u8]) -> Result<(), OpenError<C>> {
+    let (bytes, limit) = (data.len(), APPLICATION_DATA_BYTES_MAX);
+    if bytes <= limit { Ok(()) } else { Err(OpenError::DataTooLong { bytes, limit }) }
 }

@@ -4,8 +4,9 @@ use crate::error::Fatal;
 use crate::message::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Route};
 use crate::runtime::SnapshotStream;
 use crate::sync::lock;
-use crate::types::{GroupId, TypeConfig};
+use crate::types::{GroupId, Recipient, StoreId, TypeConfig};
 
+use super::opener::check_data;
 use super::removal::{Inviter, is_unused};
 use super::{Found, Host};
 
@@ -16,6 +17,7 @@ impl<C: TypeConfig> Host<C> {
     /// Applies backpressure like [`Raft::receive`](crate::Raft::receive). A group with a stalled store does not delay the others.
     pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
         self.filter_incoming(from, &mut messages);
+        let mut notices = Vec::new();
         messages.retain(|message| {
             let Some(nodes) = message.route else { return false };
             if C::host(nodes.from) != from {
@@ -25,21 +27,40 @@ impl<C: TypeConfig> Host<C> {
                 );
                 return false;
             }
-            if let Body::IdentityRequest { .. } = message.body {
+            if let Body::IdentityRequest { application_data, .. } = &message.body {
                 let inviter = Inviter { cluster: message.recipient.cluster, term: message.term };
-                self.on_invitation(message.recipient.group, nodes, inviter);
+                self.on_invitation(message.recipient.group, nodes, inviter, application_data);
+            } else if matches!(message.body, Body::VoteRequest { .. } | Body::RemovalQuery) {
+                notices.extend(self.deletion_notice(message, nodes));
             }
             true
         });
+        if !notices.is_empty() {
+            self.inner.opener.respond(from, notices);
+        }
         self.inner.workers.receive(messages).await;
+    }
+
+    /// The response to a node without a leader, if the peer that it calls was deleted here. Only the record of a removal proves that: an
+    /// absent node may have yet to be opened, invited or split off, or its host may have been wiped.
+    fn deletion_notice(&self, request: &Message<C>, nodes: Route<C>) -> Option<Message<C>> {
+        let group = request.recipient.group;
+        let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
+        (!is_open && self.inner.opener.was_removed(group, nodes.to)).then_some(Message {
+            recipient: Recipient { store: StoreId::NONE, ..request.recipient },
+            route: Some(Route { from: nodes.to, to: nodes.from }),
+            term: request.term,
+            body: Body::Deleted,
+        })
     }
 
     /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and repeats it until
     /// the node responds. No other message opens a node: its recipient has been removed or is still opening.
-    fn on_invitation(&self, group: GroupId, nodes: Route<C>, inviter: Inviter) {
+    fn on_invitation(&self, group: GroupId, nodes: Route<C>, inviter: Inviter, data: &[u8]) {
         let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
         let is_local = C::host(nodes.to) == self.id();
-        if !is_local || is_open || !self.inner.opener.accepts_invitation(group, nodes.to) {
+        let is_valid = is_local && check_data::<C>(data).is_ok();
+        if !is_valid || is_open || !self.inner.opener.accepts_invitation(group, nodes.to) {
             return;
         }
         match self.get(group) {
@@ -57,7 +78,7 @@ impl<C: TypeConfig> Host<C> {
             }
             None => {
                 if let Found::Absent(_receiver) = self.inner.find(group) {
-                    self.inner.opener.open(self.inner.clone(), group, nodes.to);
+                    self.inner.opener.open(self.inner.clone(), group, nodes.to, data.into());
                 }
             }
         }

@@ -192,7 +192,7 @@ impl<C: TypeConfig> Held<C> {
         let id = stopped.id();
         self.host.nodes_mut().insert(self.group, stopped);
         self.is_reopening = true;
-        self.host.opener.open(self.host.clone(), self.group, id);
+        self.host.opener.open(self.host.clone(), self.group, id, Box::default());
     }
 }
 

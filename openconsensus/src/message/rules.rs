@@ -15,8 +15,8 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 /// ahead would depose its leader, and spread that term through the cluster.
 pub(crate) const TERM_LEAP_MAX: u64 = 1 << 32;
 
-/// The limit of the application's bytes in an invitation.
-const APPLICATION_DATA_BYTES_MAX: usize = 256;
+/// The limit of a group's [application data](crate::Host::open_with_data), which each invitation carries.
+pub const APPLICATION_DATA_BYTES_MAX: usize = 256;
 
 /// Why no correct peer could have sent a message.
 pub(crate) type Check = Result<(), &'static str>;
@@ -94,9 +94,11 @@ impl<C: TypeConfig> Body<C> {
             | Self::Removed { .. }
             | Self::AdditionDiscarded { .. } => REQUEST_IN_ANY_TERM,
             // A later term in a trial's response must not depose a working leader.
-            Self::IdentityResponse { .. } | Self::TrialResponse { .. } | Self::Host(_) | Self::Unknown => {
-                PASSIVE_IN_ANY_TERM
-            }
+            Self::IdentityResponse { .. }
+            | Self::TrialResponse { .. }
+            | Self::Deleted
+            | Self::Host(_)
+            | Self::Unknown => PASSIVE_IN_ANY_TERM,
             // A request is small, but the appends that follow it must not overtake it.
             Self::Compare(message) => {
                 Rules { is_bulk: matches!(**message, Compare::Request { .. }), ..PASSIVE_IN_ANY_TERM }
@@ -168,6 +170,7 @@ impl<C: TypeConfig> Message<C> {
             | Body::SpeedRequest { .. }
             | Body::IdentityResponse { .. }
             | Body::RemovalQuery
+            | Body::Deleted
             | Body::Quiesce(Quiesce::Wake)
             | Body::Compare(_)
             | Body::Unknown => Ok(()),

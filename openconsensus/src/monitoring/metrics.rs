@@ -212,7 +212,8 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub standing: Standing,
     /// The target of this leader's transfer. Writes wait meanwhile.
     pub transfer_to: Option<C::NodeId>,
-    /// The leader's view of its peers; empty on other nodes.
+    /// The leader's view of the other members; empty on other nodes. The metrics of a bare [`Engine`](crate::engine::Engine) also list
+    /// the removed nodes that it is still notifying.
     pub peers: BTreeMap<C::NodeId, PeerMetrics>,
     /// On a leader, milliseconds since its last contact with a quorum, or since its election; 0 for a sole voter. More
     /// than an election timeout means that writes cannot commit.

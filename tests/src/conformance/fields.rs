@@ -276,6 +276,7 @@ enums! {
         RemovalQuery {}: REMOVAL,
         Removed { campaign, membership }: REMOVAL,
         AdditionDiscarded { last }: REMOVAL,
+        Deleted {}: REMOVAL,
         Host { 0 }: "a host misses the failure of another, or suspects a healthy one",
         Quiesce { 0 }: "groups do not quiesce, or stay quiesced after their leader has failed",
         Compare { 0 }: "a replica comparison fails, or reaches the wrong verdict",

@@ -3,9 +3,10 @@
 mod lifecycle;
 mod subject;
 
+use std::collections::BTreeSet;
 use std::io;
 
-use openconsensus::{Groups, TypeConfig};
+use openconsensus::{GroupId, Groups, TypeConfig};
 
 use super::equality::Equality;
 use super::report::{Report, checks};
@@ -31,6 +32,18 @@ pub trait GroupsFactory<C: TypeConfig>: Samples<C> {
         machine: &mut <Self::Groups as Groups<C>>::StateMachine,
     ) -> impl Future<Output = io::Result<Vec<u8>>>;
 
+    /// Six different group ids. Override it if your ids have a structure or a narrower range, and include the extremes. The default ones
+    /// collide if they are narrowed, or if a key's prefix is taken for the id. Node ids come from [`Samples::node_id`].
+    fn group_ids(&self) -> [GroupId; 6] {
+        [1, 0, 11, (1 << 32) + 1, u64::MAX - 1, u64::MAX]
+    }
+
+    /// The [application data](Groups::open_with_data) to create node `id` of `group` with, which the stores must keep. The default is
+    /// empty.
+    fn application_data(&self, _group: GroupId, _id: C::NodeId) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Returns a copy of `disk` as after a power failure. The default, `None`, skips that check.
     fn crashed(&self, _disk: &Self::Disk) -> Option<Self::Disk> {
         None
@@ -53,6 +66,10 @@ pub trait GroupsFactory<C: TypeConfig>: Samples<C> {
 ///
 /// Also run [`check_log_storage`](super::check_log_storage) and [`check_state_machine`](super::check_state_machine) on the stores of
 /// one group.
+///
+/// # Panics
+///
+/// If the factory's [group ids](GroupsFactory::group_ids) are not all different.
 pub async fn check_groups<C, F>(factory: &F) -> Report
 where
     C: TypeConfig<Command: PartialEq, Response: PartialEq>,
@@ -62,6 +79,8 @@ where
 }
 
 pub(super) async fn run<C: TypeConfig, F: GroupsFactory<C>>(factory: &F) -> Report {
+    let ids = factory.group_ids();
+    assert!(BTreeSet::from(ids).len() == ids.len(), "`group_ids` must all differ, but are {ids:?}");
     let mut report = Report::of_store("group storage", factory.loses_unsynced_data());
     run_checks(&mut report, factory).await;
     report.finish()

@@ -293,8 +293,17 @@ where
     }
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(Self::Log, Self::StateMachine)> {
+        self.open_with_data(group, id, &[]).await
+    }
+
+    async fn open_with_data(
+        &self,
+        group: GroupId,
+        id: u64,
+        data: &[u8],
+    ) -> io::Result<(Self::Log, Self::StateMachine)> {
         lock(&self.known).insert(group);
-        let (log, machine) = self.inner.open(group, id).await?;
+        let (log, machine) = self.inner.open_with_data(group, id, data).await?;
         let observed = lock(&self.groups).entry(group).or_default().clone();
         observed.on_opened(id);
         Ok(self.disks.watched(id, log, machine, &observed))
@@ -327,6 +336,10 @@ where
         let listed = self.inner.unfinished_removals().await?;
         lock(&self.known).extend(&listed);
         Ok(listed)
+    }
+
+    fn application_data(&self, group: GroupId) -> Vec<u8> {
+        self.inner.application_data(group)
     }
 
     fn was_removed(&self, group: GroupId, id: u64) -> bool {

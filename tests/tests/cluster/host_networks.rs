@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openconsensus::{
-    AnyError, CommandGuard, Config, DeploymentId, Host, HostOptions, InstallSnapshot,
+    AnyError, CommandGuard, Config, DeploymentId, HealthFault, Host, HostOptions, InstallSnapshot,
     InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, RequestNetwork,
     RequestNetworkLimits, RequestTransport, SnapshotStream, StoreId, TokioRuntime,
 };
 use openconsensus_memstore::MemGroups;
 use openconsensus_memstore::kv::Kv;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
-use openconsensus_tests::eventually;
+use openconsensus_tests::{eventually, put};
 
 type Hosts = BTreeMap<u64, Host<Kv>>;
 
@@ -43,6 +43,16 @@ async fn check(hosts: &Hosts, addresses: &BTreeMap<u64, String>) {
     hosts[&1].get(2).unwrap().add_learner(3, addresses[&3].clone(), None).await.unwrap_err();
     assert!(hosts[&3].nodes().is_empty());
     assert_eq!(hosts[&1].peers()[&3].rejected, Some(hosts[&3].identity().deployment));
+
+    let raft = hosts[&1].open(3, 1).await.unwrap();
+    raft.initialize([1, 2].map(|id| (id, addresses[&id].clone())).into()).await.unwrap();
+    raft.write(put("k", "v")).await.unwrap();
+    hosts[&2].remove(3, 2).await.unwrap();
+    eventually("the deleted peer to be reported", || {
+        let fault = raft.metrics().health().own().fault;
+        if fault == Some(HealthFault::PeersDeleted) { Ok(()) } else { Err(fault) }
+    })
+    .await;
 }
 
 #[tokio::test]

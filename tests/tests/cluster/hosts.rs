@@ -1,5 +1,7 @@
 //! Multi-Raft: many groups on a few hosts.
 
+mod lifecycle;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

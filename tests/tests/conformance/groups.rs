@@ -38,6 +38,10 @@ impl GroupsFactory<Kv> for Memory {
     async fn contents(&self, machine: &mut MemStateMachine) -> io::Result<Vec<u8>> {
         Ok(contents(machine))
     }
+
+    fn application_data(&self, group: GroupId, id: u64) -> Vec<u8> {
+        format!("node {id} of {group}").into()
+    }
 }
 
 #[test]
@@ -52,6 +56,9 @@ enum Bug {
     ListsOnlyWrittenLogs,
     NarrowsGroupId,
     NarrowsNodeId,
+    /// No bug, because its factory has group ids of 32 bits.
+    HasNarrowGroupIds,
+    DropsData,
     SharesLog,
     SharesState,
     ReopensEmptyLog,
@@ -114,6 +121,18 @@ impl GroupsFactory<Kv> for Bug {
         Ok(contents(machine))
     }
 
+    fn group_ids(&self) -> [GroupId; 6] {
+        if *self == Self::HasNarrowGroupIds {
+            [5, 2, 55, 1 << 31, 3, u32::MAX.into()]
+        } else {
+            Memory.group_ids()
+        }
+    }
+
+    fn application_data(&self, _: GroupId, _: u64) -> Vec<u8> {
+        Vec::from_iter((*self == Self::DropsData).then_some(7))
+    }
+
     fn crashed(&self, disk: &Broken) -> Option<Broken> {
         Some(self.on(disk.1.lock().unwrap().synced.clone()))
     }
@@ -142,6 +161,9 @@ impl Groups<Kv> for Broken {
     }
 
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(MemLog<Kv>, MemStateMachine)> {
+        if self.0 == Bug::HasNarrowGroupIds {
+            u32::try_from(group).map_err(io::Error::other)?;
+        }
         let Disk { files, synced, .. } = &mut *self.1.lock().unwrap();
         files.nodes.insert(self.narrowed(Bug::NarrowsGroupId, group), self.narrowed(Bug::NarrowsNodeId, id));
         if self.0 == Bug::ReopensEmptyLog {
@@ -193,6 +215,11 @@ impl Groups<Kv> for Broken {
 }
 
 #[test]
+fn groups_suite_uses_only_the_ids_of_the_factory() {
+    block_on(check_groups(&Bug::HasNarrowGroupIds)).assert_passed_except(&[]);
+}
+
+#[test]
 fn groups_suite_catches_every_planted_bug() {
     openconsensus_tests::conformance::hide_check_names();
     block_on(check_groups(&Bug::None)).assert_passed_except(&[]);
@@ -200,6 +227,7 @@ fn groups_suite_catches_every_planted_bug() {
         (Bug::ListsOnlyWrittenLogs, LISTED),
         (Bug::NarrowsGroupId, LISTED),
         (Bug::NarrowsNodeId, LISTED),
+        (Bug::DropsData, LISTED),
         (Bug::SharesLog, SEPARATE),
         (Bug::SharesState, SEPARATE),
         (Bug::ReopensEmptyLog, SEPARATE),

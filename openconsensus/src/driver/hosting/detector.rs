@@ -27,7 +27,8 @@ impl<C: TypeConfig> Detector<C> {
     pub fn new(id: C::NodeId, incarnation: u64, timeout: Duration, now: Instant) -> Self {
         let identity = HostIdentity { deployment: DeploymentId::NONE, store: StoreId::NONE, incarnation };
         let state = HostState::new(Monitor::new(C::host(id), identity, timeout, now));
-        let presence = Presence::new(&HostContext { id, group: GROUP, host_state: state.clone() });
+        let context = HostContext { id, group: GROUP, data: Box::default(), host_state: state.clone() };
+        let presence = Presence::new(&context);
         Self { state, presence }
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct HostState<C: TypeConfig> {
 pub(crate) struct HostContext<C: TypeConfig> {
     pub(crate) id: C::NodeId,
     pub(crate) group: GroupId,
+    /// The group's application data.
+    pub(crate) data: Box<[u8]>,
     pub(crate) host_state: Arc<HostState<C>>,
 }
 
@@ -57,6 +59,9 @@ impl<C: TypeConfig> HostContext<C> {
             &mut message.body
         {
             *deployment = lock(&self.host_state.monitor).identity.deployment;
+        }
+        if let Body::IdentityRequest { application_data, .. } = &mut message.body {
+            *application_data = self.data.to_vec();
         }
     }
 

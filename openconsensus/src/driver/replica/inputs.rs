@@ -91,9 +91,10 @@ impl<C: TypeConfig> Replica<C> {
         ) {
             self.read_wall_clock(round);
         }
+        self.publisher.is_stale |= self.peers.on_message(from, &message.body);
         if matches!(message.body, Body::Compare(_)) {
             self.on_compare_message(now, from, message);
-        } else {
+        } else if !matches!(message.body, Body::Deleted) {
             self.batching.on_receive(now, &message.body);
             self.engine.step(now, Input::Receive { from, message });
         }

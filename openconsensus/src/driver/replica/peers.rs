@@ -1,6 +1,6 @@
 //! Resolves the addresses of a replica's peers, and routes messages to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use crate::driver::HostContext;
@@ -21,11 +21,13 @@ pub(super) struct Peers<C: TypeConfig> {
     removed: BTreeMap<C::NodeId, C::Node>,
     /// The time until which each peer counts as unreachable.
     unreachable: BTreeMap<C::NodeId, Instant>,
+    /// The members whose latest message is [`Body::Deleted`].
+    deleted: BTreeSet<C::NodeId>,
 }
 
 impl<C: TypeConfig> Peers<C> {
     pub(super) fn new(known: MembershipAt<C>) -> Self {
-        Self { known, removed: BTreeMap::new(), unreachable: BTreeMap::new() }
+        Self { known, removed: BTreeMap::new(), unreachable: BTreeMap::new(), deleted: BTreeSet::new() }
     }
 
     /// The batch that `message` belongs in.
@@ -56,6 +58,23 @@ impl<C: TypeConfig> Peers<C> {
         self.unreachable.insert(peer, now + UNREACHABLE_FOR);
     }
 
+    /// Notes a message of `peer`. Returns whether that changes which members count as deleted: a restore can bring one back.
+    #[inline]
+    pub(super) fn on_message(&mut self, peer: C::NodeId, body: &Body<C>) -> bool {
+        if matches!(body, Body::Deleted) {
+            self.known.membership.is_member(peer) && self.deleted.insert(peer)
+        } else {
+            !self.deleted.is_empty() && self.deleted.remove(&peer)
+        }
+    }
+
+    /// Whether the node has the fault [`PeersDeleted`](crate::HealthFault::PeersDeleted).
+    pub(super) fn is_quorum_deleted(&self, engine: &Engine<C>) -> bool {
+        !self.deleted.is_empty()
+            && engine.leader().is_none()
+            && !engine.membership().is_quorum(|id| !self.deleted.contains(&id))
+    }
+
     /// The address of a present, future or former member.
     pub(super) fn address<'a>(&'a self, engine: &'a Engine<C>, peer: C::NodeId) -> Option<&'a C::Node> {
         engine.address(peer).or_else(|| self.known.membership.node(peer)).or_else(|| self.removed.get(&peer))
@@ -67,6 +86,7 @@ impl<C: TypeConfig> Peers<C> {
         if self.known.log_id != at.log_id {
             let before = std::mem::replace(&mut self.known, at.clone()).membership;
             self.removed.retain(|id, _| at.membership.store(*id).is_some());
+            self.deleted.retain(|id| at.membership.is_member(*id));
             let removed = before.nodes().iter().filter(|(id, _)| !at.membership.is_member(**id));
             self.removed.extend(removed.map(|(id, node)| (*id, node.clone())));
             return at.membership.nodes().keys().any(|id| !before.is_member(*id));

@@ -121,6 +121,12 @@ impl<C: TypeConfig> Replica<C> {
         if publisher.is_opening_stalled {
             health.own.fault.get_or_insert(HealthFault::SnapshotStalled);
         }
+        if self.peers.is_quorum_deleted(engine) {
+            health.own.fault.get_or_insert(HealthFault::PeersDeleted);
+        }
+        // The leader still tries to tell removed nodes of their removal, but a failure there is no fault of the group.
+        metrics.peers.retain(|id, _| engine.membership().is_member(*id));
+        health.peers.retain(|(id, _)| engine.membership().is_member(*id));
         publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
         let clocks =
             engine.log_time(round.now).map(|log| Clocks { at: round.now, log, wall: round.time_of_day() });

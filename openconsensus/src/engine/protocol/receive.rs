@@ -188,7 +188,7 @@ impl<C: TypeConfig> Engine<C> {
             Body::Removed { campaign, membership } => self.on_removed(now, from, campaign, membership),
             Body::AdditionDiscarded { last } => self.on_discarded(last),
             // These are the driver's, the host's, or a later release's.
-            Body::Compare(_) | Body::Host(_) | Body::Unknown => {}
+            Body::Compare(_) | Body::Deleted | Body::Host(_) | Body::Unknown => {}
             // These have been handled.
             Body::IdentityRequest { .. } | Body::IdentityResponse { .. } | Body::Quiesce(_) => {}
             Body::Append { .. } | Body::AppendResponse { .. } | Body::Commit { .. } => {}

@@ -176,6 +176,7 @@ bodies! {
     37 Quiesce(message),
     38 Host(message),
     39 Compare(message),
+    40 Deleted,
 }
 
 enums! {

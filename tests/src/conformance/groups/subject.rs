@@ -96,7 +96,7 @@ impl<'a, C: TypeConfig, F: GroupsFactory<C>> Subject<'a, C, F> {
         id: C::NodeId,
     ) -> Result<Stores<C, F::Groups>, CheckError> {
         self.expected.nodes.insert(group, (id, Data::default()));
-        self.open("in a new node", group).await
+        self.open_with_data("in a new node", group, &self.factory.application_data(group, id)).await
     }
 
     /// Creates node `number`, and makes every kind of write. Each number gives other data, at overlapping indexes.
@@ -157,9 +157,21 @@ impl<'a, C: TypeConfig, F: GroupsFactory<C>> Subject<'a, C, F> {
         when: &str,
         group: GroupId,
     ) -> Result<Stores<C, F::Groups>, CheckError> {
+        self.open_with_data(when, group, &[]).await
+    }
+
+    async fn open_with_data(
+        &mut self,
+        when: &str,
+        group: GroupId,
+        given: &[u8],
+    ) -> Result<Stores<C, F::Groups>, CheckError> {
         let (id, data) = &self.expected.nodes[&group];
         let what = |part| format!("{when}, the {part} of group {group}");
-        let (mut log, mut machine) = ensure_ok(what("stores"), self.groups.open(group, *id).await)?;
+        let (mut log, mut machine) =
+            ensure_ok(what("stores"), self.groups.open_with_data(group, *id, given).await)?;
+        let created_with = self.factory.application_data(group, *id);
+        ensure_eq(what("application data"), self.groups.application_data(group), created_with)?;
         ensure_same(what("log"), &ensure_ok(what("log"), log.load().await)?, &data.log)?;
         let entries = log.reader().read(data.log.purged.index + 1..ENTRIES + 1, u64::MAX).await;
         ensure_entries_eq(what("entries"), &ensure_ok(what("entries"), entries)?, &data.entries)?;

@@ -148,7 +148,8 @@ impl<C: TypeConfig> Values<'_, C> {
     }
 
     fn identities(&mut self) -> Vec<Body<C>> {
-        let mut bodies = vec![Body::RemovalQuery, Body::AdditionDiscarded { last: self.log_id() }];
+        let mut bodies =
+            vec![Body::RemovalQuery, Body::Deleted, Body::AdditionDiscarded { last: self.log_id() }];
         for flag in [false, true] {
             let (store, cluster, wall) = (self.store(), self.cluster(), self.clock(flag));
             let who =
