@@ -92,6 +92,16 @@ pub fn replace(path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
     rename(temporary, path)
 }
 
+/// Durably removes a file, or a directory and everything below it. It succeeds if `path` is absent, so it can be repeated after a crash.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let skip_absent = |done: io::Result<()>| match done {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    };
+    skip_absent(if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) })?;
+    skip_absent(sync_dir(parent(path)))
+}
+
 /// Fsyncs a directory, which makes the creations, renames and removals in it durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }

@@ -2,8 +2,8 @@
 //!
 //! [`WalLog`] is a durable [`RaftLogStorage`](openconsensus::RaftLogStorage) with group commit: all pending calls share
 //! one write and one fsync. Segments are preallocated and recycled, and entries are stored in their wire encoding. For
-//! Multi-Raft, [`HostLog`] lets all groups share segments and fsyncs. The futures run on any executor and never block;
-//! opening does.
+//! Multi-Raft, [`HostLog`] lets all groups share segments and fsyncs, and [`WalGroups`] adds all that a host stores besides
+//! their state machines. The futures run on any executor and never block; opening does.
 //!
 //! ```
 //! use futures::executor::block_on;
@@ -36,6 +36,7 @@ pub mod disk;
 mod file_cache;
 mod format;
 mod frame;
+mod groups;
 mod host;
 mod index;
 pub mod inspect;
@@ -58,6 +59,9 @@ mod write_buffer;
 mod writer;
 
 pub use format::SegmentHeader;
+#[doc(hidden)]
+pub use groups::lifecycle;
+pub use groups::{HostedNode, StateMachines, WalGroups};
 pub use host::HostLog;
 pub use log::WalLog;
 pub use open::{OpenReport, TornTail};

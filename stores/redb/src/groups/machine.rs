@@ -8,9 +8,10 @@ use openconsensus::{
     SnapshotMeta, StateDigest,
 };
 use openconsensus_store_state::{BoxError, SendConfig, misuse, protocol};
+use openconsensus_wal::lifecycle::Claim;
 
 use super::Store;
-use super::registry::{Claim, Replica};
+use super::backend::Replica;
 use super::snapshots::Snapshots;
 use super::writer::Work;
 use crate::application::Transaction;
@@ -23,18 +24,14 @@ use crate::state_machine::tables::read_sessions;
 /// The state machine of one group in [`RedbGroups`](crate::RedbGroups). It owns no thread and no file.
 pub struct GroupStateMachine<C: SendConfig> {
     store: Arc<Store<C>>,
-    replica: Arc<Replica<C>>,
+    replica: Arc<Replica>,
     /// Includes the batch in flight, if any.
     last_applied: LogId,
-    _claim: Claim<C>,
+    _claim: Claim,
 }
 
 impl<C: SendConfig> GroupStateMachine<C> {
-    pub(super) async fn open(
-        store: Arc<Store<C>>,
-        replica: Arc<Replica<C>>,
-        claim: Claim<C>,
-    ) -> io::Result<Self> {
+    pub(super) async fn open(store: Arc<Store<C>>, replica: Arc<Replica>, claim: Claim) -> io::Result<Self> {
         let mut machine = Self { store, replica, last_applied: LogId::ZERO, _claim: claim };
         machine.last_applied = machine.applied_state().await?.last_applied;
         Ok(machine)
@@ -82,7 +79,7 @@ impl<C: SendConfig> GroupStateMachine<C> {
 
 async fn on_pool<C: SendConfig, R: Send + 'static>(
     store: &Store<C>,
-    replica: &Arc<Replica<C>>,
+    replica: &Arc<Replica>,
     task: impl FnOnce(&mut Snapshots<'_, C>) -> io::Result<R> + Send + 'static,
 ) -> io::Result<R> {
     let (states, replica) = (store.states.clone(), replica.clone());

@@ -6,16 +6,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
-use openconsensus::{EntryCodec, GroupId, LogState, Owner};
+use openconsensus::{EntryCodec, GroupId, LogState};
 use openconsensus_store_common::{Identity, files};
 use openconsensus_store_state::StoreKind;
 use openconsensus_store_state::snapshot::{Folder, Sender};
 use openconsensus_store_state::{Codec, Opened, SendConfig};
+use openconsensus_wal::lifecycle::{HostIds, Lifecycle, Registry};
 use openconsensus_wal::{HostLog, inspect};
 use redb::ReadableDatabase;
 
+use super::backend::{RedbBackend, Replica};
 use super::pool::Pool;
-use super::registry::{HostIds, Registry};
+use super::records::{get_ids, get_records, put_ids};
 use super::states::{SNAPSHOTS, States};
 use super::writer::Writer;
 use super::{GroupsOptions, RedbGroups, Store};
@@ -51,19 +53,21 @@ pub(super) fn open<C: SendConfig, K: EntryCodec<C>>(
         return Err(About(&path).damaged("the file is missing, though its log or snapshots are there"));
     }
     let tables = declared_tables(&application);
-    let checked =
+    let (checked, registry, ids) =
         catch_corruption(&path, || Checked::open::<K>(dir, location, identity, tables, &options.state))?;
     if !has_log && !checked.groups.is_empty() {
         return Err(About(&log_dir).damaged("the log is missing, though the database has groups"));
     }
-    let log =
-        HostLog::open_checked(&log_dir, identity, &options.wal, |logs| checked.check_logs(&log_dir, logs))?;
+    let log = HostLog::open_checked(&log_dir, identity, &options.wal, |logs| {
+        registry.check_logs(&path, logs.keys().copied())?;
+        checked.check_logs(&log_dir, logs)
+    })?;
     let store =
         catch_corruption(&path, || checked.accept(Box::new(application), &identity.cluster, options))?;
     let fault = store.states.fault.clone();
     log.on_lost_files(move |error| fault.set(&error));
-    let owner = Owner::new(&identity.cluster, &identity.node).with_codec(K::NAME);
-    Ok(RedbGroups { store: Arc::new(store), log, owner })
+    let backend = RedbBackend(Arc::new(store));
+    Ok(RedbGroups(Arc::new(Lifecycle::new(dir, identity, backend, log, registry, ids))))
 }
 
 /// A database that this program can use. Dropping it leaves existing files unchanged.
@@ -74,8 +78,6 @@ struct Checked<C: SendConfig> {
     codec: &'static Codec<C>,
     tables: Arc<[StateTable]>,
     changes: TableChanges,
-    ids: HostIds,
-    registry: Registry<C>,
     groups: BTreeMap<GroupId, Opened<C>>,
 }
 
@@ -86,15 +88,16 @@ impl<C: SendConfig> Checked<C> {
         identity: &Identity,
         tables: Arc<[StateTable]>,
         options: &Options,
-    ) -> Result<Self, OpenError> {
+    ) -> Result<(Self, Registry<C>, HostIds), OpenError> {
         let (path, codec) = (location.path().to_path_buf(), Codec::of::<K>());
         let about = About(&path);
         let Options { state_cache_bytes: cache_bytes, check_state_at_open: is_checked, .. } = *options;
         let opening = Opening { kind: KIND, codec: codec.name, identity, cache_bytes, is_checked };
-        let verified = opening.open(location, |transaction| HostIds::random().put(transaction))?;
+        let verified = opening.open(location, |transaction| put_ids(transaction, HostIds::random()))?;
         let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;
-        let ids = HostIds::get(&transaction).map_err(|error| about.io(error))?;
-        let registry = Registry::read::<K>(&transaction).map_err(|error| about.io(error))?;
+        let ids = get_ids(&transaction).map_err(|error| about.io(error))?;
+        let registry =
+            get_records(&transaction).and_then(Registry::decode::<K>).map_err(|error| about.io(error))?;
         let nodes = registry.nodes();
         let scopes: Vec<_> = nodes.iter().map(|(group, _)| Scope::Group(*group)).collect();
         let changes = TableChanges::plan(&transaction, &scopes, &tables, about)?;
@@ -107,16 +110,11 @@ impl<C: SendConfig> Checked<C> {
         };
         let groups = nodes.iter().map(|(group, _)| check(*group).map_err(|error| in_group(*group, error)));
         let groups = groups.collect::<Result<_, _>>()?;
-        Ok(Self { verified, dir: dir.into(), path, codec, tables, changes, ids, registry, groups })
+        Ok((Self { verified, dir: dir.into(), path, codec, tables, changes, groups }, registry, ids))
     }
 
     /// A mismatch in one group means that the log or the database is an older copy, so it rejects the whole host.
     fn check_logs(&self, log_dir: &Path, logs: &BTreeMap<GroupId, LogState<C>>) -> Result<(), OpenError> {
-        let is_known =
-            |group: GroupId| self.groups.contains_key(&group) || self.registry.entry(group).is_removing;
-        if let Some(group) = logs.keys().find(|group| !is_known(**group)) {
-            return Err(About(&self.path).damaged(format!("it lacks group {group}, which the log has")));
-        }
         let empty = LogState::default();
         self.groups.iter().try_for_each(|(group, opened)| {
             let found = Some(logs.get(group).unwrap_or(&empty));
@@ -130,7 +128,7 @@ impl<C: SendConfig> Checked<C> {
         cluster: &str,
         GroupsOptions { state: options, snapshot_threads, .. }: &GroupsOptions,
     ) -> Result<Store<C>, OpenError> {
-        let Self { verified, dir, path, codec, tables, changes, ids, registry, groups } = self;
+        let Self { verified, dir, path, codec, tables, changes, groups } = self;
         let about = About(&path);
         // The records of the current snapshots must be durable before other snapshot files are removed.
         let (integrity, database) = (verified.integrity(), Arc::new(verified.accept()?));
@@ -169,9 +167,7 @@ impl<C: SendConfig> Checked<C> {
             pool: Pool::spawn("redb snapshot", *snapshot_threads).map_err(|error| about.io(error))?,
             io: Sender::spawn("redb groups io", &name).map_err(|error| about.io(error))?,
             states: Arc::new(states),
-            registry: Arc::new(registry),
-            ids: Mutex::new(ids),
-            changing_ids: futures::lock::Mutex::new(()),
+            replicas: Mutex::new(groups.keys().map(|group| (*group, Replica::new(*group))).collect()),
         })
     }
 }

@@ -11,8 +11,8 @@ use openconsensus_store_state::snapshot::{Built, Current, Unfinished};
 use openconsensus_store_state::{BoxError, SendConfig};
 use redb::ReadTransaction;
 
+use super::backend::Replica;
 use super::lock;
-use super::registry::Replica;
 use super::states::States;
 use crate::application::Transaction;
 use crate::error::{io_error, io_error_from_box};
@@ -26,18 +26,14 @@ use crate::state_machine::unsynced::tables_bytes_max;
 /// One snapshot operation on a group.
 pub(super) struct Snapshots<'a, C: SendConfig> {
     states: &'a States<C>,
-    replica: &'a Replica<C>,
+    replica: &'a Replica,
     scope: Scope,
     dir: SnapshotDir<C>,
     is_wanted: &'a dyn Fn() -> bool,
 }
 
 impl<'a, C: SendConfig> Snapshots<'a, C> {
-    pub(super) fn new(
-        states: &'a States<C>,
-        replica: &'a Replica<C>,
-        is_wanted: &'a dyn Fn() -> bool,
-    ) -> Self {
+    pub(super) fn new(states: &'a States<C>, replica: &'a Replica, is_wanted: &'a dyn Fn() -> bool) -> Self {
         let (folder, kept) = (states.folder(replica.group), states.options.snapshots_kept);
         let dir = SnapshotDir::new(folder, states.cluster.clone(), states.codec, kept);
         Self { states, replica, scope: Scope::Group(replica.group), dir, is_wanted }

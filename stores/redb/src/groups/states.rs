@@ -10,9 +10,11 @@ use futures::{FutureExt, TryFutureExt};
 use openconsensus::{AppliedState, GroupId};
 use openconsensus_store_state::snapshot::Folder;
 use openconsensus_store_state::{Codec, SendConfig, StoreKind};
+use openconsensus_wal::lifecycle::Record;
 use redb::{Database, ReadTransaction, ReadableDatabase, WriteTransaction};
 
-use super::registry::{Record, Replica};
+use super::backend::Replica;
+use super::records::put_record;
 use super::writer::{Fsync, Job, Work, Writer};
 use crate::application::StateTable;
 use crate::error::io_error;
@@ -48,7 +50,7 @@ impl<C: SendConfig> States<C> {
         self.database.begin_read().map_err(io_error)
     }
 
-    pub(super) fn reader(&self, replica: &Replica<C>) -> StateReader<C> {
+    pub(super) fn reader(&self, replica: &Replica) -> StateReader<C> {
         let source = Source::Group { group: replica.group, is_removed: replica.is_removed.clone() };
         StateReader::new(Arc::downgrade(&self.database), source, self.integrity.clone(), self.codec)
     }
@@ -84,7 +86,7 @@ impl<C: SendConfig> States<C> {
         self.write_durably(move |transaction| {
             tables.iter().try_for_each(|table| table.create(transaction, scope)).map_err(io_error)?;
             put_applied(transaction, scope, codec, &AppliedState::default())?;
-            record.put(transaction, group)
+            put_record(transaction, group, &record)
         })
         .await
     }
@@ -95,7 +97,7 @@ impl<C: SendConfig> States<C> {
         let write = move |transaction: &WriteTransaction| {
             tables.iter().try_for_each(|table| table.delete(transaction, scope)).map_err(io_error)?;
             remove_records(transaction, scope)?;
-            record.put(transaction, group)
+            put_record(transaction, group, &record)
         };
         self.submit(Work::Write { write: Box::new(write), bytes: 0, fsync }).await.map(drop)
     }

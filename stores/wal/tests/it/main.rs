@@ -17,4 +17,5 @@ mod process;
 mod real_files;
 mod stale;
 mod unsupported;
+mod wal_groups;
 mod workload;

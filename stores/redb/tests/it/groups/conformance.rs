@@ -51,6 +51,11 @@ impl GroupsFactory<Kv> for Hosts {
         Ok(format!("{:?}", KvReader::from(machine.reader()).scan(.., usize::MAX)?).into_bytes())
     }
 
+    /// Records of both versions.
+    fn application_data(&self, group: u64, id: u64) -> Vec<u8> {
+        if group == 0 { Vec::new() } else { format!("node {id} of {group}").into() }
+    }
+
     fn crashed(&self, (disk, _): &Self::Disk) -> Option<Self::Disk> {
         Some(image(&disk.crash_point()))
     }

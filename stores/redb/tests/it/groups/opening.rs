@@ -170,6 +170,20 @@ fn golden_data_opens_and_matches_fresh_data() {
 }
 
 #[test]
+fn record_with_application_data_has_its_golden_bytes() {
+    const VERSION_2: &[u8] = b"\x99\xfd\x46\xf6\x02\x04\x61\x63\x6d\x65\x01\x02\xe9\x07\x00\x01\x01\x01";
+    let dir = tempfile::tempdir().unwrap();
+    let groups = open(&dir).unwrap();
+    block_on(groups.open(7, 1)).unwrap();
+    block_on(groups.remove(7)).unwrap();
+    block_on(groups.open_with_data(7, 1001, b"acme")).unwrap();
+    drop(groups);
+    assert!(layout(dir.path()).1.contains(&("7/nodes".into(), VERSION_2.into())), "the stored bytes changed");
+    let groups = open(&dir).unwrap();
+    assert_eq!((groups.application_data(7), groups.was_removed(7, 1)), (b"acme".into(), true));
+}
+
+#[test]
 fn crash_recovery_needs_no_full_repair() {
     use openconsensus_redb::redb::{Builder, RepairSession};
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());
