@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use openconsensus::{GroupId, Groups, RepairError, TokioRuntime, import_cluster};
 use openconsensus_store_common::files;
+use openconsensus_wal::WalOptions;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::Stores;
@@ -22,7 +23,7 @@ pub fn check_finished(dir: &Path) -> Result<()> {
 /// Imports each `TENANT/GROUP.db` below `old`, as a group whose only member is `host`. Returns how many groups are new. Repeat it after a
 /// failure.
 pub async fn import_all(dir: &Path, host: u64, address: &str, old: &Path) -> Result<usize> {
-    let (databases, stores) = (list(old)?, crate::open(dir, host)?);
+    let (databases, stores) = (list(old)?, crate::open(dir, host, &WalOptions::default())?);
     File::create(dir.join(MARKER))?.sync_all()?;
     files::sync_dir(dir)?;
     let mut imported = 0;
@@ -47,7 +48,7 @@ async fn import(stores: &Stores, host: u64, address: &str, old: &OldDatabase) ->
     let (log, state) = stores.open_with_data(*group, host, tenant.as_bytes()).await?;
     ensure!(stores.application_data(*group) == tenant.as_bytes(), "another tenant has group {group}");
     let imported = import_cluster(host, address.to_owned(), TokioRuntime, log, state).await;
-    stores.state_machines().states().remove(group);
+    stores.state_machines().readers.lock().expect("no panic").remove(group);
     match imported {
         Ok(_) => Ok(true),
         Err(RepairError::AlreadyInitialized { .. }) => Ok(false),

@@ -4,12 +4,12 @@ mod processes;
 
 use std::io;
 
-use openconsensus::GroupId;
+use openconsensus::{GroupId, Groups};
 use openconsensus_tests::conformance::{GroupsFactory, Samples, check_groups};
 use openconsensus_tests::disk::Disk;
-use openconsensus_wal::{Identity, WalGroups, WalOptions};
-use sqlite_cluster::{App, Codec, Put, state::State};
-use sqlite_groups::{CLUSTER, Databases, Stores};
+use openconsensus_wal::WalOptions;
+use sqlite_cluster::{App, Put, state::State};
+use sqlite_groups::Stores;
 
 openconsensus_tests::intercept_io!();
 
@@ -42,8 +42,7 @@ impl GroupsFactory<App> for Hosts {
     async fn open(&self, disk: &Disk) -> io::Result<Stores> {
         // Each crash image copies the segments.
         let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
-        let (dir, identity) = (disk.path(), Identity::new(CLUSTER, 1));
-        Ok(WalGroups::open_with(dir, &identity, Databases::new(dir), Codec, &options)?)
+        sqlite_groups::open(disk.path(), 1, &options)
     }
 
     async fn contents(&self, state: &mut State) -> io::Result<Vec<u8>> {
@@ -76,7 +75,6 @@ async fn stores_conform() {
 /// The suite would miss files that no later node opens.
 #[tokio::test]
 async fn crash_during_a_removal_keeps_the_database_or_leaves_no_file() {
-    use openconsensus::Groups;
     let disk = Disk::new();
     let stores = Hosts.open(&disk).await.unwrap();
     drop(stores.open_with_data(7, 1, b"acme").await.unwrap());
