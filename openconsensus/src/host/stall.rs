@@ -12,7 +12,7 @@ use super::failover::CONCURRENT_ELECTIONS_MAX;
 use super::placement::Targets;
 use super::{Host, Inner};
 
-/// How many groups probe a store. One might have a stall of its own.
+/// How many groups probe a store. One might have a stall of its own, and so might its neighbours in the order of ids.
 const PROBES: usize = 3;
 
 /// The state of the host's heartbeat task.
@@ -32,7 +32,9 @@ impl StallWatch {
                 .filter(|(group, raft)| !raft.has_stopped() && !host.state.stalls.is_stalled(**group));
             let able = running
                 .filter(|(_, raft)| fault == HealthFault::DiskStalled || raft.leader() == Some(raft.id()));
-            able.take(PROBES).for_each(|(_, raft)| raft.send_from_host(FromHost::Probe(fault)));
+            let able = Vec::from_iter(able.map(|(_, raft)| raft));
+            let spread = able.iter().step_by(able.len().div_ceil(PROBES).max(1));
+            spread.for_each(|raft| raft.send_from_host(FromHost::Probe(fault)));
         }
         if std::mem::replace(&mut self.confirmed, finding.confirmed) != finding.confirmed {
             // A node reads the verdict in each visit.

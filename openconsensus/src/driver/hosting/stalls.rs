@@ -96,7 +96,8 @@ impl Stalls {
         self.update(|fault, store| {
             let Some(suspicion) = &mut store.suspicion else { return };
             suspicion.is_confirmed = suspicion.tried_at.is_some_and(|at| at + patience <= now);
-            if suspicion.tried_at.is_none() && suspicion.next_probe <= now && finding.probe.is_none() {
+            // A call that is in flight already may have a stall of its own.
+            if !suspicion.is_confirmed && suspicion.next_probe <= now && finding.probe.is_none() {
                 (finding.probe, suspicion.next_probe) = (Some(fault), now + patience);
             }
             finding.suspected.get_or_insert(fault);

@@ -170,13 +170,15 @@ fn stalled_database_is_known_to_all_groups_and_their_leaders_spread() {
 }
 
 #[test]
-fn hung_apply_of_one_group_moves_and_blames_no_other() {
+fn hung_applies_of_some_groups_move_and_blame_no_other() {
     with(defaults(), async |fleet| {
-        let first = groups(fleet, 8, &[1, 2, 3]).await.remove(0);
-        fleet.replica(1, 1).unwrap().apply_faults.stall();
-        fleet.spawn(async move { first.write(1).await });
+        for (group, leader) in (1..=4).zip(groups(fleet, 12, &[1, 2, 3]).await) {
+            fleet.replica(group, 1).unwrap().apply_faults.stall();
+            fleet.spawn(async move { leader.write(1).await });
+            fleet.world.let_pass(3 * TIMEOUT).await;
+        }
         fleet.world.let_pass(4 * STALL_TIMEOUT).await;
-        assert_eq!((led_by(fleet, 1), &faults(fleet, 1)[1..]), (7, &[None; 7][..]));
+        assert_eq!((led_by(fleet, 1), &faults(fleet, 1)[4..]), (8, &[None; 8][..]));
         assert_eq!(fleet.host(2).peers()[&1].fault, None);
     });
 }
