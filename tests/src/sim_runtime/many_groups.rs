@@ -142,8 +142,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     pub async fn rest(&self) {
         let is_quiesced = |group: SimGroup<C, S>| {
             let mut nodes = group.nodes().into_iter().map(|node| node.raft.metrics().latest());
-            // A removed node only waits for its stores to be deleted.
-            nodes.all(|node| node.is_resting || node.standing == Standing::Removed)
+            // A removed node only waits for its stores to be deleted. So does an empty one, whose addition ended after its invitation.
+            nodes.all(|node| node.is_resting || node.standing == Standing::Removed || node.term == 0)
         };
         let all_quiesced = || self.groups().into_iter().all(is_quiesced).then_some(());
         self.until(RECOVERY_MAX, "all groups to quiesce", all_quiesced).await;
