@@ -24,7 +24,7 @@ pub(crate) use hosting::{log_budget, monitor, stalls, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use start::{Workers, start_standalone};
 pub(crate) use state::event::{
-    Awaited, CompareCall, Event, FromHost, OpenFor, Reader, Recall, Request, SchemaQuery, Schemas,
+    Awaited, CompareCall, Event, FromHost, OpenFor, Reader, Recall, Request, SchemaQuery, Schemas, Successors,
 };
 pub(crate) use state::leadership::{Current, Leadership};
 pub(crate) use state::panic_streak::PanicStreak;

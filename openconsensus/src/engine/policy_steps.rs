@@ -79,15 +79,15 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The voters that could take over at once, and that none excels. Empty on a follower, and during a transfer.
-    pub(crate) fn best_successors(&self, now: Instant) -> Vec<C::NodeId> {
+    /// The voters that could take over at once, and that none excels, with their match indexes. Empty on a follower, and during a transfer.
+    pub(crate) fn best_successors(&self, now: Instant) -> Vec<(C::NodeId, Index)> {
         let Some(view) = self.view(now).filter(|view| view.leader.transfer.is_none()) else {
             return Vec::new();
         };
         let voters = view.voters();
         let best = voters.iter().map(|(_, peer)| peer.fitness()).max();
         let is_best = |peer: &PeerStatus| peer.is_fit() && Some(peer.fitness()) == best;
-        voters.iter().filter(|(_, peer)| is_best(peer)).map(|(id, _)| *id).collect()
+        voters.iter().filter(|(_, peer)| is_best(peer)).map(|(id, peer)| (*id, peer.matched)).collect()
     }
 
     pub(super) fn delay_fault(&self, now: Instant) -> Option<HealthFault> {

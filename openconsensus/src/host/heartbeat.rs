@@ -33,7 +33,9 @@ where
         let Some(host) = host.upgrade().filter(|host| !host.is_closed.load(Ordering::Relaxed)) else {
             return;
         };
-        let finding = host.state.stalls.tick(now, host.timeout);
+        let finding = host.state.stalls.tick(now, host.timeout, || {
+            lock(&host.state.monitor).peers(now).values().any(|peer| peer.is_alive && peer.fault.is_none())
+        });
         let Actions { send, silent, wake, down, up } = {
             let mut monitor = lock(&host.state.monitor);
             monitor.fault = finding.suspected;

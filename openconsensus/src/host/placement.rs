@@ -15,6 +15,9 @@ use crate::types::{GroupId, TypeConfig};
 
 use super::Host;
 
+/// A successor is near if it trails the commit index by at most this fraction (1/20) of the election timeout.
+const NEAR_DIVISOR: u32 = 20;
+
 /// Reports which groups of a host have changed. Created by [`Host::changes`].
 #[derive(Debug)]
 pub struct GroupChanges {
@@ -88,7 +91,11 @@ impl<C: TypeConfig> Host<C> {
         targets: Targets,
         counts: &Mutex<BTreeMap<C::NodeId, usize>>,
     ) -> Result<(), TransferError<C>> {
-        let (mut successors, mut timed_out) = (raft.best_successors().await, None);
+        let (mut successors, mut timed_out) = (self.near_successors(raft).await, None);
+        if let Targets::Fit = targets {
+            let monitor = lock(&self.inner.state.monitor);
+            successors.retain(|id| !monitor.has_fault(C::host(*id)));
+        }
         while let Some(target) = self.take_least_loaded(&mut successors, counts) {
             let Err(error) = raft.transfer_leadership(Some(target)).await else { return Ok(()) };
             lock(counts).entry(C::host(target)).and_modify(|count| *count -= 1);
@@ -104,6 +111,19 @@ impl<C: TypeConfig> Host<C> {
             (None, Targets::Fit) => Err(TransferError::NoTarget),
             (None, Targets::Any) => raft.transfer_leadership(None).await.map(drop),
         }
+    }
+
+    /// The best successors. If some lack committed entries, only those that get them soon: the others are distant, or just cut off.
+    async fn near_successors(&self, raft: &Raft<C>) -> Vec<C::NodeId> {
+        let (committed, mut successors) = raft.best_successors().await;
+        if 1 < successors.len() && successors.iter().any(|(_, matched)| *matched < committed) {
+            self.inner.opener.sleep(self.inner.election_timeout / NEAR_DIVISOR).await;
+            (_, successors) = raft.best_successors().await;
+            if successors.iter().any(|(_, matched)| committed <= *matched) {
+                successors.retain(|(_, matched)| committed <= *matched);
+            }
+        }
+        successors.into_iter().map(|(id, _)| id).collect()
     }
 
     fn take_least_loaded(
@@ -122,7 +142,7 @@ impl<C: TypeConfig> Host<C> {
 /// The voters to which a host moves its leaderships.
 #[derive(Clone, Copy)]
 pub(super) enum Targets {
-    /// Only those that could serve at once.
+    /// Only those that could serve at once, on hosts that suspect no stall.
     Fit,
     Any,
 }

@@ -2,7 +2,7 @@
 
 use futures::channel::oneshot;
 
-use crate::driver::{Event, FromHost, Request};
+use crate::driver::{Event, FromHost, Request, Successors};
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::ChangeMembershipError;
 use crate::types::{LogId, MembershipChange, TypeConfig};
@@ -15,8 +15,7 @@ impl<C: TypeConfig> Raft<C> {
         let _ = self.push(Event::Host(event));
     }
 
-    /// The voters that could take over from this leader at once, and that none excels.
-    pub(crate) async fn best_successors(&self) -> Vec<C::NodeId> {
+    pub(crate) async fn best_successors(&self) -> Successors<C> {
         let (reply, successors) = oneshot::channel();
         self.send_from_host(FromHost::Successors(reply));
         successors.await.unwrap_or_default()

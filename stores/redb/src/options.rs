@@ -19,7 +19,8 @@ pub struct Options {
     /// snapshots to compact its log. Older ones are for operators; the store never reads them.
     pub snapshots_kept: usize,
     /// Disk space to leave for the log, which stops the node if it runs out. The store builds, receives and installs no snapshot that
-    /// would use this space, and postpones an fsync of the state that would leave less than a quarter of it. Default 64 MiB.
+    /// would use this space, and postpones an fsync of the state that would leave less than a quarter of it. A group may build a
+    /// snapshot of up to 4 MiB under that rule too. Default 64 MiB.
     pub free_bytes_min: u64,
     /// Whether opening verifies every page of the state, which reads the whole file. If false, corruption that precedes the first read
     /// of a page goes undetected, and can reach readers, snapshots and backups. The log is always verified. Default true.

@@ -1,12 +1,13 @@
-//! Host heartbeats over the provided networks.
+//! Hosts on the provided networks: their heartbeats, and their addresses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use openconsensus::{
     AnyError, CommandGuard, Config, DeploymentId, HealthFault, Host, HostOptions, InstallSnapshot,
-    InstallSnapshotResponse, Message, NetworkError, PostcardCodec, RaftNetwork, RequestNetwork,
-    RequestNetworkLimits, RequestTransport, SnapshotStream, StoreId, TokioRuntime,
+    InstallSnapshotResponse, MembershipChange, Message, NetworkError, PostcardCodec, RaftNetwork,
+    RequestNetwork, RequestNetworkLimits, RequestTransport, SnapshotStream, StoreId, TokioRuntime,
 };
 use openconsensus_memstore::MemGroups;
 use openconsensus_memstore::kv::Kv;
@@ -69,14 +70,22 @@ async fn grpc_carries_identities_and_digests() {
     check(&hosts, &addresses).await;
 }
 
-/// Calls the receiving host with messages that have passed through JSON.
+/// Calls the receiving host with messages that have passed through JSON. The address `silent` never responds.
 struct Json {
     from: u64,
     hosts: Arc<Mutex<Hosts>>,
 }
 
 impl RequestTransport<Kv> for Json {
-    async fn deliver(&self, peer: u64, _: &String, messages: Vec<Message<Kv>>) -> Result<(), NetworkError> {
+    async fn deliver(
+        &self,
+        peer: u64,
+        address: &String,
+        messages: Vec<Message<Kv>>,
+    ) -> Result<(), NetworkError> {
+        if address == "silent" {
+            return std::future::pending().await;
+        }
         let host = self.hosts.lock().unwrap()[&peer].clone();
         let messages = serde_json::from_slice(&serde_json::to_vec(&messages).unwrap()).unwrap();
         host.receive(self.from, messages).await;
@@ -114,4 +123,38 @@ async fn request_network_carries_identities_and_digests() {
     }
     let hosts = table.lock().unwrap().clone();
     check(&hosts, &addresses).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_address_of_one_group_stops_no_group_and_adds_no_node() {
+    let table = Arc::<Mutex<Hosts>>::default();
+    for from in 1..=2 {
+        let transport = Json { from, hosts: table.clone() };
+        let network = RequestNetwork::new(TokioRuntime, transport, RequestNetworkLimits::default());
+        network.remember(3 - from, "right".into());
+        let host = start(from, network.clone()).await;
+        network.attach_host(&host);
+        table.lock().unwrap().insert(from, host);
+    }
+    let (host, mut groups) = (table.lock().unwrap()[&1].clone(), Vec::new());
+    for (group, voters) in [(1, &[1, 2][..]), (2, &[1, 2]), (3, &[1])] {
+        let raft = host.open(group, 1).await.unwrap();
+        raft.initialize(voters.iter().map(|id| (*id, "right".into())).collect()).await.unwrap();
+        groups.push(raft);
+    }
+    let moved = MembershipChange::UpdateNodes([(2, "silent".into())].into());
+    let (_, ()) = tokio::join!(groups[0].change_membership(moved, None), async {
+        for _ in 0..100 {
+            tokio::time::timeout(Duration::from_millis(50), groups[1].write(put("k", "v")))
+                .await
+                .unwrap()
+                .unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+    tokio::time::timeout(Duration::from_secs(5), groups[0].session().write(&put("k", "v")))
+        .await
+        .unwrap()
+        .unwrap();
+    groups[2].add_learner(2, "silent".into(), None).await.unwrap_err();
 }

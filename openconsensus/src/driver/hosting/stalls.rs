@@ -1,7 +1,8 @@
 //! `Stalls`: tells a stall of what the groups of a host share from one of a single group.
 //!
 //! One group's stalled call makes the host suspect that kind of store. If any other such call returns, the fault is that group's own.
-//! If another group's call does not return either, it is the host's. An idle host causes a few calls to find out.
+//! If another group's call does not return either, it is the host's. The host causes a few calls to find out, because
+//! those in flight may have stalls of their own.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -33,7 +34,8 @@ struct Suspicion {
     since: Instant,
     /// Since when another group has waited for a call.
     tried_at: Option<Instant>,
-    next_probe: Instant,
+    /// The times of the first and the latest probe.
+    probed: Option<(Instant, Instant)>,
     is_confirmed: bool,
 }
 
@@ -61,7 +63,7 @@ impl Stalls {
                 store.suspicion.get_or_insert(Suspicion {
                     since: now,
                     tried_at: None,
-                    next_probe: now,
+                    probed: None,
                     is_confirmed: false,
                 });
             } else if store.stalled.remove(&group) && store.stalled.is_empty() {
@@ -90,15 +92,31 @@ impl Stalls {
         confirmed
     }
 
-    /// Confirms a suspicion once another group has waited for `patience`.
-    pub(crate) fn tick(&self, now: Instant, patience: Duration) -> Finding {
+    /// Confirms a suspicion once another group has waited for `patience`, also after a probe.
+    ///
+    /// A probe of `apply` makes the reads of its group wait, and one long command stalls all hosts alike. So that probe gives the peers time to
+    /// report, and is made only if the host `has_healthy_peer`.
+    pub(crate) fn tick(
+        &self,
+        now: Instant,
+        patience: Duration,
+        has_healthy_peer: impl Fn() -> bool,
+    ) -> Finding {
         let mut finding = Finding::default();
+        if !self.is_alert() {
+            return finding;
+        }
+        let has_healthy_peer = has_healthy_peer();
         self.update(|fault, store| {
             let Some(suspicion) = &mut store.suspicion else { return };
-            suspicion.is_confirmed = suspicion.tried_at.is_some_and(|at| at + patience <= now);
-            // A call that is in flight already may have a stall of its own.
-            if !suspicion.is_confirmed && suspicion.next_probe <= now && finding.probe.is_none() {
-                (finding.probe, suspicion.next_probe) = (Some(fault), now + patience);
+            let waited = suspicion.tried_at.zip(suspicion.probed).map(|(tried, (first, _))| tried.max(first));
+            suspicion.is_confirmed = waited.is_some_and(|since| since + patience <= now);
+            let is_useful =
+                fault == HealthFault::DiskStalled || has_healthy_peer && suspicion.since + patience <= now;
+            let is_due = suspicion.probed.is_none_or(|(_, latest)| latest + patience <= now);
+            if is_useful && is_due && !suspicion.is_confirmed && finding.probe.is_none() {
+                suspicion.probed = Some((suspicion.probed.map_or(now, |(first, _)| first), now));
+                finding.probe = Some(fault);
             }
             finding.suspected.get_or_insert(fault);
             finding.confirmed = finding.confirmed.or(suspicion.is_confirmed.then_some(fault));

@@ -215,7 +215,9 @@ impl<C: TypeConfig> Replica<C> {
                 self.shares.iter_mut().for_each(|it| it.report_log(&self.engine));
             }
             FromHost::Probe(fault) => self.engine.probe_store(now, fault),
-            FromHost::Successors(reply) => drop(reply.send(self.engine.best_successors(now))),
+            FromHost::Successors(reply) => {
+                drop(reply.send((self.engine.committed(), self.engine.best_successors(now))))
+            }
             FromHost::Change(request) => {
                 let input = self.requests.input(*request);
                 self.engine.step_forwarding(now, input);

@@ -95,7 +95,7 @@ impl<C: TypeConfig> Shares<C> {
             }
         }
         self.catch_ups.retain_mut(|it| {
-            let CatchUpBytes { held, wanted, matched, next } = engine.catch_up_bytes(it.peer);
+            let CatchUpBytes { held, wanted, lags, matched, next } = engine.catch_up_bytes(it.peer);
             if std::mem::replace(&mut it.matched, matched) != matched || held == 0 {
                 it.progress_at = now;
             }
@@ -112,7 +112,7 @@ impl<C: TypeConfig> Shares<C> {
                 it.timed.get_or_insert((next, now));
                 engine.grant_catch_up(it.peer, granted);
             }
-            0 < held || 0 < wanted
+            0 < held || lags
         });
     }
 

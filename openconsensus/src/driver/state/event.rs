@@ -66,14 +66,18 @@ impl<C: TypeConfig> Event<C> {
     }
 }
 
+/// A leader's commit index, and the voters to which leadership could best go, with their match indexes.
+pub(crate) type Successors<C> = (Index, Vec<(<C as TypeConfig>::NodeId, Index)>);
+
 /// What a host wants of one of its nodes.
 pub(crate) enum FromHost<C: TypeConfig> {
     /// The logs of all groups are too large.
-    ReleaseLog { keep_bytes: u64 },
+    ReleaseLog {
+        keep_bytes: u64,
+    },
     /// Call the store that could stall with this fault.
     Probe(HealthFault),
-    /// Name the voters to which leadership could best go.
-    Successors(oneshot::Sender<Vec<C::NodeId>>),
+    Successors(oneshot::Sender<Successors<C>>),
     /// Forward this change of the membership, whatever `forward_writes` is.
     Change(Box<Request<C>>),
 }

@@ -136,6 +136,8 @@ struct Inflight {
 struct InflightAppend {
     last: Index,
     bytes: u64,
+    /// See [`Credit::spend`].
+    charged_bytes: u64,
     /// The current heartbeat round when the append was sent. `None` if the entry `last` may have been sent before.
     first_sent_in: Option<u64>,
 }
@@ -248,9 +250,9 @@ impl Progress {
         self.inflight.bytes
     }
 
-    /// The bytes in flight in the appends that end at `last` or before.
-    pub(super) fn inflight_bytes_upto(&self, last: Index) -> u64 {
-        self.inflight.appends.iter().take_while(|sent| sent.last <= last).map(|sent| sent.bytes).sum()
+    /// The bytes in flight that count against the window of a host.
+    pub(super) fn charged_bytes(&self) -> u64 {
+        self.inflight.appends.iter().map(|sent| sent.charged_bytes).sum()
     }
 
     /// How many bytes of entries the next append may carry, or `None` if replication is paused.
@@ -277,7 +279,8 @@ impl Progress {
         );
         if self.next <= last || self.inflight.appends.is_empty() {
             let first_sent_in = (self.sent < last && 0 < bytes).then_some(round);
-            self.inflight.appends.push_back(InflightAppend { last, bytes, first_sent_in });
+            let charged_bytes = self.credit.spend(bytes);
+            self.inflight.appends.push_back(InflightAppend { last, bytes, charged_bytes, first_sent_in });
             self.inflight.bytes += bytes;
         }
         if self.state == ProgressState::Replicate {

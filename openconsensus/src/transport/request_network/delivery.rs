@@ -327,7 +327,8 @@ impl<C: TypeConfig> Delivery<C> {
         if let Some(receiver) = self.shared.receiver() {
             self.update_lane(Lane::discard_appends);
             // A report would also slow down the groups that use the working address.
-            if !lock(&self.shared.routes).has_wrong_address(self.key, self.shared.executor.now()) {
+            let (Key { peer, route, kind }, now) = (self.key, self.shared.executor.now());
+            if kind == Kind::Response || lock(&self.shared.routes).detour(peer, route, now).is_none() {
                 let _ = contain(self.key.peer, || receiver.report_unreachable(self.key.peer));
             }
         }

@@ -157,7 +157,25 @@ impl<C: TypeConfig> Lanes<C> {
     }
 
     /// Queues messages for a member.
-    pub(crate) fn send(&self, peer: C::NodeId, node: &C::Node, messages: Vec<Message<C>>) {
+    pub(crate) fn send(&self, peer: C::NodeId, node: &C::Node, mut messages: Vec<Message<C>>) {
+        if let Some(detour) = self.detour(peer, node) {
+            // A handshake must prove its own address. Copies of the small messages show when that works again.
+            let is_handshake = |message: &Message<C>| matches!(message.body, Body::IdentityRequest { .. });
+            self.send_to(peer, &detour, messages.iter().filter(|it| !is_handshake(it)).cloned().collect());
+            messages.retain(|message| !message.is_bulk());
+        }
+        self.send_to(peer, node, messages);
+    }
+
+    fn detour(&self, peer: C::NodeId, node: &C::Node) -> Option<C::Node> {
+        let routes = lock(&self.0.routes);
+        if !routes.serves_host || routes.to(peer).all(|(_, lane)| lane.failure.is_none()) {
+            return None;
+        }
+        routes.detour(peer, routes.choose(peer, node).0, self.0.executor.now()).cloned()
+    }
+
+    fn send_to(&self, peer: C::NodeId, node: &C::Node, messages: Vec<Message<C>>) {
         let (mut bulk, small): (Vec<_>, Vec<_>) = messages.into_iter().partition(Message::is_bulk);
         // A follower must learn the index of a forwarded write before it applies the entry, and either lane may be the faster.
         let copies = Vec::from_iter(small.iter().filter(|message| announces_entry(message, &bulk)).cloned());

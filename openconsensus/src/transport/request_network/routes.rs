@@ -1,7 +1,7 @@
 //! `Routes`: the lanes of a network, and which of them a message for an address takes.
 //!
 //! The groups of a host may name a peer host by different addresses, for example while it moves. Each address has its own lanes, so
-//! that a wrong or dead one does not disturb the others. A single node has one route to each peer, which follows its latest address.
+//! that a wrong or dead one does not disturb the others, and its messages take a route that works. A single node has one route to each peer, which follows its latest address.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -55,12 +55,16 @@ impl<C: TypeConfig> Routes<C> {
         working.map_or((0, None), |(key, lane)| (key.route, Some(lane.node.clone())))
     }
 
-    /// Whether the peer responds on another route than that of `key`, and has not done so on this one for a while.
-    pub(super) fn has_wrong_address(&self, key: Key<C::NodeId>, now: Instant) -> bool {
+    /// The address of another route on which `peer` responds, if calls on `route` fail and none has succeeded for a while.
+    pub(super) fn detour(&self, peer: C::NodeId, route: u8, now: Instant) -> Option<&C::Node> {
         let recently = now.checked_sub(WORKS_FOR);
-        let members = || self.to(key.peer).filter(|(other, _)| other.kind != Kind::Response);
-        key.kind != Kind::Response
-            && members().any(|(other, lane)| other.route != key.route && lane.works_since(recently))
-            && members().all(|(other, lane)| other.route != key.route || lane.reached <= recently)
+        let members = || self.to(peer).filter(|(key, _)| key.kind != Kind::Response);
+        let own = || members().filter(|(key, _)| key.route == route).map(|(_, lane)| lane);
+        if own().all(|lane| lane.failure.is_none()) || own().any(|lane| recently < lane.reached) {
+            return None;
+        }
+        members()
+            .find(|(key, lane)| key.route != route && lane.works_since(recently))
+            .map(|(_, lane)| &lane.node)
     }
 }

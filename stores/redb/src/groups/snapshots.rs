@@ -68,7 +68,7 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
     }
 
     fn write(&self, view: &ReadTransaction, scope: Scope, applied: AppliedState<C>) -> io::Result<Built<C>> {
-        self.dir.write(self.create_file()?, applied, |output| {
+        self.dir.write(self.create_file()?.beginning_in_reserve()?, applied, |output| {
             content::dump(&self.states.tables, view, scope, output, self.is_wanted)
         })
     }

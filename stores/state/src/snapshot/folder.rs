@@ -228,6 +228,13 @@ impl Unfinished {
         self.file.as_mut().expect("only `finish` and `drop` take the file")
     }
 
+    /// Lets the start of the file use the reserve, as writes of the state may. Small snapshots can then free a disk that the log has filled.
+    pub fn beginning_in_reserve(mut self) -> io::Result<Self> {
+        self.folder.check_room_for_state(SPACE_CHECK_BYTES)?;
+        self.unchecked_bytes = 1;
+        Ok(self)
+    }
+
     /// The final size is unknown, so the error must not suggest that space for the next write would be enough.
     fn check_room(&mut self) -> io::Result<()> {
         match self.folder.check_room(SPACE_CHECK_BYTES) {

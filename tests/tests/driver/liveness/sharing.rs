@@ -208,3 +208,53 @@ fn hand_over_spreads_and_drain_ends_although_clients_are_not_forwarded() {
         assert!(left.is_empty(), "{left:?}");
     });
 }
+
+#[test]
+fn slow_host_catches_up_under_a_load_that_exceeds_its_window() {
+    let tuning = Tuning { inflight_bytes_max: 2 * MIB, ..Tuning::default() };
+    with(Config { tuning, ..defaults() }, async |fleet| {
+        let leaders = groups(fleet, 8, &[1, 2, 3]).await;
+        fleet.kill(3);
+        let lag = |group| {
+            fleet.replica(group, 1).unwrap().count.get() - fleet.replica(group, 3).unwrap().count.get()
+        };
+        // The groups get 20 MiB a second, and the shared window carries at most half of that.
+        for round in 0..100 {
+            if round == 10 {
+                fleet.restart(3).await;
+                (1..=8).for_each(|group| fleet.replica(group, 3).unwrap().log_faults.slow_down(ms(200)));
+            }
+            join_all(leaders.iter().map(async |leader| leader.write(MIB / 4).await.unwrap())).await;
+            fleet.world.let_pass(ms(100)).await;
+        }
+        assert!((1..=8).all(|group| lag(group) <= 8), "{:?}", Vec::from_iter((1..=8).map(lag)));
+    });
+}
+
+#[test]
+fn stall_of_all_databases_moves_no_leader_and_delays_no_read_of_an_idle_group() {
+    with(defaults(), async |fleet| {
+        let leaders = groups(fleet, 8, &[1, 2, 3]).await;
+        for (group, host) in (1..=8).flat_map(|group| [1, 2, 3].map(|host| (group, host))) {
+            fleet.replica(group, host).unwrap().apply_faults.stall();
+        }
+        let first = leaders[0].clone();
+        fleet.spawn(async move { first.write(1).await });
+        fleet.world.let_pass(4 * STALL_TIMEOUT).await;
+        for leader in &leaders[1..] {
+            fleet.within(TIMEOUT, "a read", leader.read()).await.unwrap();
+            assert_eq!(leader.metrics().latest().leader, Some(1));
+        }
+    });
+}
+
+#[test]
+fn hand_over_avoids_a_host_that_has_just_been_cut_off() {
+    with(defaults(), async |fleet| {
+        let leaders = groups(fleet, 4, &[1, 2, 3]).await;
+        fleet.set_filter(|from, to, _| from != 3 && to != 3);
+        join_all(leaders.iter().map(async |leader| leader.write(1).await.unwrap())).await;
+        assert!(fleet.within(TIMEOUT / 4, "the hand-over", fleet.host(1).hand_over(4)).await.is_empty());
+        assert_eq!(led_by(fleet, 2), 4);
+    });
+}

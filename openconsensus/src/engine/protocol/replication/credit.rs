@@ -9,22 +9,28 @@ use crate::types::{Index, TypeConfig};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::engine::protocol) struct Credit {
-    bytes: u64,
-    /// The last entry that was sent on credit.
-    spent_upto: Index,
+    /// What the host has granted.
+    granted: u64,
+    /// The size of the entries that were committed while the peer lagged. A peer that keeps up would have got them without credit. So
+    /// each grant shrinks the lag, however high the load is.
+    earned: u64,
+    /// The commit index that `earned` includes, while the peer lags.
+    earned_upto: Option<Index>,
 }
 
 impl Credit {
     /// How much of `window_bytes` an append of committed entries may use.
     pub(super) fn limit(self, window_bytes: u64) -> Option<u64> {
-        (0 < self.bytes).then(|| window_bytes.min(self.bytes))
+        Some(window_bytes.min(self.granted + self.earned)).filter(|bytes| 0 < *bytes)
     }
 
+    /// Returns the part of `bytes` that counts against the host's window.
     #[inline]
-    pub(super) fn spend(&mut self, bytes: u64, last: Index) {
-        if 0 < self.bytes && 0 < bytes {
-            *self = Self { bytes: self.bytes.saturating_sub(bytes), spent_upto: last };
-        }
+    pub(in crate::engine::protocol) fn spend(&mut self, bytes: u64) -> u64 {
+        let earned = bytes.min(self.earned);
+        let charged = if 0 < self.granted { bytes - earned } else { 0 };
+        (self.earned, self.granted) = (self.earned - earned, self.granted.saturating_sub(charged));
+        charged
     }
 }
 
@@ -35,6 +41,7 @@ pub(crate) struct CatchUpBytes {
     pub(crate) held: u64,
     /// The committed entries that are unsent, and have no credit.
     pub(crate) wanted: u64,
+    pub(crate) lags: bool,
     pub(crate) matched: Index,
     pub(crate) next: Index,
 }
@@ -57,24 +64,30 @@ impl<C: TypeConfig> Engine<C> {
         peers.filter(move |(_, peer)| lags(peer, committed)).map(|(id, _)| *id)
     }
 
-    /// Also takes back the credit that `peer` no longer needs.
+    /// Also adds the credit that `peer` has earned, and takes back what it no longer needs.
     pub(crate) fn catch_up_bytes(&mut self, peer: C::NodeId) -> CatchUpBytes {
         let Role::Leader(leader) = &mut self.role else { return CatchUpBytes::default() };
         let Some(peer) = leader.peers.get_mut(&peer) else { return CatchUpBytes::default() };
-        let committed = self.log.committed();
+        let (committed, sizes) = (self.log.committed(), self.log.sizes());
+        let lags = lags(peer, committed);
         // The sizes are estimates, so the last entry may count as nothing.
-        let unsent = || self.log.sizes().between(peer.next() - 1, committed).max(1);
-        let unsent = if lags(peer, committed) { unsent() } else { 0 };
-        peer.credit.bytes = peer.credit.bytes.min(unsent);
-        let held = peer.credit.bytes + peer.inflight_bytes_upto(peer.credit.spent_upto);
-        CatchUpBytes { held, wanted: unsent - peer.credit.bytes, matched: peer.matched(), next: peer.next() }
+        let unsent = if lags { sizes.between(peer.next() - 1, committed).max(1) } else { 0 };
+        let new_bytes = peer.credit.earned_upto.map_or(0, |upto| sizes.between(upto, committed));
+        let earned = (peer.credit.earned + new_bytes).min(unsent).min(self.config.tuning.inflight_bytes_max);
+        let granted = peer.credit.granted.min(unsent - earned);
+        if peer.credit.earned < earned {
+            self.dirty = self.dirty.max(Dirty::Replication);
+        }
+        peer.credit = Credit { granted, earned, earned_upto: lags.then_some(committed) };
+        let (held, wanted) = (granted + peer.charged_bytes(), unsent - earned - granted);
+        CatchUpBytes { held, wanted, lags, matched: peer.matched(), next: peer.next() }
     }
 
     pub(crate) fn grant_catch_up(&mut self, peer: C::NodeId, bytes: u64) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&peer)
         {
-            peer.credit.bytes += bytes;
+            peer.credit.granted += bytes;
             self.dirty = self.dirty.max(Dirty::Replication);
         }
     }

@@ -179,7 +179,6 @@ impl<C: TypeConfig> Context<'_, C> {
     ) {
         let (commit, bytes) = (self.log.committed(), entries.size_bytes());
         progress.on_sent(prev.index + entries.len() as u64, bytes, round);
-        progress.credit.spend(bytes, prev.index + entries.len() as u64);
         progress.commit_sent = progress.commit_sent.max(commit);
         self.counters.sent.bytes += bytes;
         self.send(peer, Body::Append { prev, entries, commit });

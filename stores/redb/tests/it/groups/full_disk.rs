@@ -36,3 +36,18 @@ fn removal_on_a_nearly_full_disk_is_crash_safe() {
     });
     assert!(0 < kept && 0 < removed, "{kept} kept, {removed} removed");
 }
+
+/// The log takes the disk in segments, and so can leave less than the reserve. Only snapshots let the groups purge it.
+#[test]
+fn small_snapshot_may_use_the_reserve_and_a_large_one_may_not() {
+    let dir = tempfile::tempdir().unwrap();
+    named(&open(&dir).unwrap(), 1);
+    let free_bytes_min = 2 * openconsensus_store_common::room::free_bytes(dir.path()).unwrap();
+    let in_reserve = options().state(Options { free_bytes_min, ..Options::default() });
+    let groups = RedbGroups::open_with(&dir, &identity(), KvApplication, PostcardCodec, &in_reserve).unwrap();
+    let mut stores = block_on(groups.open(1, 1)).unwrap();
+    block_on(write(&mut stores, [put("name", "small")])).unwrap();
+    block_on(stores.1.build_snapshot()).unwrap();
+    block_on(write(&mut stores, (0..48).map(|key| put(format!("key {key}"), vec![key; 128 << 10])))).unwrap();
+    assert_eq!(block_on(stores.1.build_snapshot()).unwrap_err().kind(), io::ErrorKind::StorageFull);
+}
