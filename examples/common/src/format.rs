@@ -310,7 +310,7 @@ pub fn hex(bytes: &[u8]) -> String {
     hex::encode(bytes)
 }
 
-/// Undoes [`hex`].
+/// Undoes [`hex()`].
 ///
 /// # Errors
 ///
