@@ -1,7 +1,7 @@
 //! The messages between nodes, field by field, and entries as records.
 //!
 //! Only a network or store with an encoding of its own needs these. [`ByteNetwork`](crate::ByteNetwork) and
-//! [`ByteForm`](crate::ByteForm) encode a whole [`Message`](crate::Message). A later release may add variants and fields here.
+//! [`ByteForm`](crate::ByteForm) encode a whole [`Message`]. A later release may add variants and fields here.
 //!
 //! # JSON
 //!

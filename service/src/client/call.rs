@@ -66,7 +66,7 @@ pub enum Safety {
     LongRead,
 }
 
-/// The target, retry policy and timeout of a call. Made by [`Connection::plan`].
+/// The target, retry policy and timeout of a call. Made by `Connection::plan`.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Plan<'a> {

@@ -149,7 +149,7 @@ async fn wrong_address_of_one_group_stops_no_group_and_adds_no_node() {
                 .await
                 .unwrap()
                 .unwrap();
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await; // paces
         }
     });
     tokio::time::timeout(Duration::from_secs(5), groups[0].session().write(&put("k", "v")))
