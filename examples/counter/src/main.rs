@@ -1,8 +1,6 @@
 //! A replicated counter that survives crashes: three nodes in one process, which talk over gRPC and store on disk.
 //! Each run adds one to it: `cargo run -p counter`, and once more.
 
-use std::collections::BTreeMap;
-
 use openconsensus::{ApplyBatch, Config, InitializeError, PostcardCodec, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};
@@ -49,26 +47,25 @@ async fn main() -> anyhow::Result<()> {
     let dir = std::env::args().nth(1).unwrap_or("counter-data".into());
     let port = std::env::args().nth(2).unwrap_or("7400".into());
     let port: u16 = port.parse().map_err(|_| anyhow::anyhow!("{port} is no port"))?;
-    let nodes: BTreeMap<u64, _> = [1, 2, 3].map(|id| (id, format!("127.0.0.1:{}", port + id as u16))).into();
+    let nodes = [1, 2, 3].map(|id: u64| (id, format!("127.0.0.1:{}", port + id as u16)));
     // The log preallocates two segments, of 64 MiB each by default.
-    let (wal, mut running) = (WalOptions { segment_bytes: 1 << 20, ..Default::default() }, BTreeMap::new());
-    for (&id, address) in &nodes {
-        let (server, owner) = (GrpcServer::bind(address).await?, Identity::new("counter", id));
+    let (wal, mut running) = (WalOptions { segment_bytes: 1 << 20, ..Default::default() }, Vec::new());
+    for (id, address) in nodes.clone() {
+        let (server, owner) = (GrpcServer::bind(&address).await?, Identity::new("counter", id));
         let network = GrpcNetwork::<Counter, PostcardCodec>::new(GrpcConfig::new("counter"), id)?;
-        let (log, db) = StoresBuilder::with_codec(format!("{dir}/{id}"), &owner, PostcardCodec)
-            .wal(wal.clone())
-            .open(Counter)?;
+        let stores = StoresBuilder::with_codec(format!("{dir}/{id}"), &owner, PostcardCodec).wal(wal.clone());
+        let (log, db) = stores.open(Counter)?;
         let reader = db.reader();
         let raft = Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, db).await?;
-        running.insert(id, (raft.clone(), reader, server.serve(network.service(raft), None)));
+        running.push((raft.clone(), reader, server.serve(network.service(raft), None)));
     }
-    match running[&1].0.initialize(nodes).await {
+    match running[0].0.initialize(nodes.into()).await {
         Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
         result => result?,
     }
     // Any node takes writes. A session retries until it gets a response, and the write is applied once.
-    println!("node 2 has counted to {}", running[&2].0.session().write(&1).await?);
-    for (id, (raft, reader, _serving)) in &running {
+    println!("node 2 has counted to {}", running[1].0.session().write(&1).await?);
+    for (id, (raft, reader, _serving)) in (1..).zip(&running) {
         // Makes the next read linearizable.
         raft.read().await?;
         println!("node {id} reads {}", reader.view()?.open_table(SUM)?.get(())?.map_or(0, |sum| sum.value()));

@@ -55,14 +55,11 @@ impl<C: TypeConfig> Routes<C> {
         working.map_or((0, None), |(key, lane)| (key.route, Some(lane.node.clone())))
     }
 
-    /// The address of another route on which `peer` responds, if calls on `route` fail and none has succeeded for a while.
+    /// The address of another route on which `peer` responds, if calls on `route` fail.
     pub(super) fn detour(&self, peer: C::NodeId, route: u8, now: Instant) -> Option<&C::Node> {
         let recently = now.checked_sub(WORKS_FOR);
         let members = || self.to(peer).filter(|(key, _)| key.kind != Kind::Response);
-        let own = || members().filter(|(key, _)| key.route == route).map(|(_, lane)| lane);
-        if own().all(|lane| lane.failure.is_none()) || own().any(|lane| recently < lane.reached) {
-            return None;
-        }
+        members().find(|(key, lane)| key.route == route && lane.failure.is_some())?;
         members()
             .find(|(key, lane)| key.route != route && lane.works_since(recently))
             .map(|(_, lane)| &lane.node)

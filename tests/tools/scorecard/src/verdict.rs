@@ -24,7 +24,9 @@ pub(crate) fn count_misses(known: &Exceptions, cells: &[Cell], outcomes: &[Vec<O
         let miss = |figure: Figure| {
             let values = sorted(outcomes, figure);
             let worst = values[if figure == Figure::Throughput { 0 } else { values.len() - 1 }];
-            let limit = known.bound(cell, figure).unwrap_or(ideal[figure]);
+            // A pattern also matches cells with further causes, whose ideal may allow more.
+            let bound = known.bound(cell, figure).filter(|bound| figure.is_worse(*bound, ideal[figure]));
+            let limit = bound.unwrap_or(ideal[figure]);
             figure.is_worse(worst, limit).then(|| format!("{} {worst}/{limit}", name(&figure)))
         };
         let mut misses = Vec::from_iter(Figure::all().filter_map(miss));
