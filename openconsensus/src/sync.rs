@@ -13,7 +13,7 @@ use futures::future::Shared;
 
 pub(crate) use inbox::Inbox;
 pub(crate) use signal::{Reasons, RunQueue, Signal};
-pub(crate) use watch::{Latest, Watch};
+pub(crate) use watch::{Interest, Latest, Watch};
 
 /// Locks `mutex` and ignores poisoning. No critical section in this crate leaves its data inconsistent on a panic.
 pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

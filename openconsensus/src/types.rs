@@ -5,6 +5,7 @@
 pub(crate) mod prefetch;
 
 mod collect;
+mod hash;
 
 mod ids;
 
@@ -36,6 +37,7 @@ pub(crate) use commands::IntoIter;
 pub use commands::{Commands, Condition};
 pub use entry::{Entry, Payload};
 pub use hard_state::HardState;
+pub(crate) use hash::WordHash;
 pub(crate) use identity::mixed;
 pub use identity::{ClusterId, DeploymentId, HostIdentity, NodeIdentity, Recipient, StoreId};
 pub use ids::{GroupId, Index, LogId, Term};

@@ -47,7 +47,7 @@ use crate::error::Fatal;
 use crate::load::Overload;
 use crate::message::Message;
 use crate::sync::clock::within;
-use crate::sync::{Reasons, TaskGuard, lock};
+use crate::sync::{Interest, Reasons, TaskGuard, lock};
 use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{GroupId, TypeConfig};
 
@@ -154,7 +154,7 @@ impl<C: TypeConfig> Replica<C> {
             pending: Pending::new(),
             cancels: Vec::new(),
             stages: Stages::default(),
-            publisher: Publisher::new(now, &engine, shared.watch.is_wanted()),
+            publisher: Publisher::new(now, &engine, shared.watch.interest()),
             peers: Peers::new(engine.membership_at().clone()),
             comparisons: None,
             timeout: Some(now),
@@ -225,7 +225,7 @@ impl<C: TypeConfig> Replica<C> {
             if let Some(reason) = self.shared.fatal() {
                 return Err(reason.clone().into());
             }
-            self.publisher.is_wanted = self.shared.watch.is_wanted();
+            self.publisher.interest = self.shared.watch.interest();
         }
         let is_due =
             self.timeout.is_some_and(|timeout| timeout <= round.started) && !self.defers_timeout(round);
@@ -333,7 +333,7 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Publishes the metrics and frees the buffers of a replica that has been idle for a while.
     pub(crate) fn settle(&mut self, round: &mut Round<C>) {
-        if self.publisher.is_stale && !self.publisher.is_wanted {
+        if self.publisher.is_stale && self.publisher.interest == Interest::None {
             self.publish(round, false);
         }
         self.cancels.retain(|(_, cancel)| !cancel.is_canceled());
@@ -343,6 +343,7 @@ impl<C: TypeConfig> Replica<C> {
         self.requests.shrink();
         self.calls.shrink_to_fit();
         self.pending.shrink();
+        self.shared.spare_sessions.clear();
         self.stages.shrink();
         self.shared.inbox.shrink();
         self.shared.writes.shrink();

@@ -26,6 +26,11 @@ use outbox::Outbox;
 /// Publishing copies every histogram, so it happens only once in this many metrics intervals.
 const HISTOGRAM_INTERVALS: u32 = 20;
 
+/// A worker publishes the metrics of one node in this time for readers that follow all changes. That bounds their share of its CPU time
+/// to about a twentieth, unless it would delay a publication by more than [`STEADY_DELAY_MAX`].
+const STEADY_SPACING: Duration = Duration::from_micros(80);
+const STEADY_DELAY_MAX: Duration = Duration::from_millis(80);
+
 pub(crate) struct Round<C: TypeConfig> {
     /// The latest reading of the clock.
     pub(crate) now: Instant,
@@ -46,6 +51,8 @@ pub(crate) struct Round<C: TypeConfig> {
     /// Reset at each poll of the worker.
     pub(crate) yields: Yields,
     histograms_due: Instant,
+    /// The latest time that [`reserve_publication`](Self::reserve_publication) has returned.
+    last_publication: Instant,
     /// The wall-clock time at `now`, once a replica has asked for it.
     time_of_day: Option<LogTime>,
     /// Present if leases are on.
@@ -71,6 +78,7 @@ impl<C: TypeConfig> Round<C> {
             upcoming: Gradual::default(),
             yields: Yields::default(),
             histograms_due: now,
+            last_publication: now,
             time_of_day: None,
             clock_watch: ClockWatch::of(config),
             id,
@@ -110,6 +118,13 @@ impl<C: TypeConfig> Round<C> {
             }
         });
         panic
+    }
+
+    /// Returns when a node may publish its metrics again for a steady demand.
+    pub(crate) fn reserve_publication(&mut self) -> Instant {
+        let next = (self.last_publication + STEADY_SPACING).clamp(self.now, self.now + STEADY_DELAY_MAX);
+        self.last_publication = next;
+        next
     }
 
     pub(crate) fn publish_histograms(&mut self, metrics_interval: Duration, force: bool) {

@@ -635,6 +635,7 @@ fn shutdown_waits_for_append_in_flight() {
 
 mod backpressure;
 mod batching;
+mod conditions;
 mod disk;
 mod failures;
 mod hung_calls;
@@ -648,4 +649,5 @@ mod sessions;
 mod snapshot_views;
 mod transfers;
 mod until_committed;
+mod watchers;
 mod worker;

@@ -51,8 +51,8 @@ impl<C: TypeConfig> Host<C> {
     /// | reaches no leader | Restore the quorum or the network. If that does not help, see below |
     /// | is in no membership that it knows | It is not initialized, or its addition was interrupted, or it is catching up. Check the leader's membership, then drain again or call `Host::remove` |
     ///
-    /// If all peers of a node have moved while its host was down, no peer tells the node of its removal. The node then reaches no leader, and shows
-    /// no fault. Call [`remove`](Self::remove) once [`is_removed`](crate::RaftMetrics::is_removed) holds for that node on a current member.
+    /// If all peers of a node have moved while its host was down, no peer tells the node of its removal. The node then reaches no leader.
+    /// Call [`remove`](Self::remove) once [`is_removed`](crate::RaftMetrics::is_removed) holds for that node on a current member.
     ///
     /// A replacement takes at most `timeout` and four maximum election timeouts. Closing and deleting the stores gets as long again,
     /// and more while other deletions end. It delays the next group by at most one maximum election timeout.

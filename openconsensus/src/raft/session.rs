@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::driver::EnqueueMode;
 use crate::error::WriteError;
@@ -26,14 +26,21 @@ const BUSY_PAUSE_MAX: Duration = Duration::from_secs(2);
 #[doc(alias = "exactly_once", alias = "deduplication")]
 pub struct Session<C: TypeConfig> {
     raft: Raft<C>,
-    numbers: Mutex<Arc<SessionNumbers>>,
+    current: Mutex<Current>,
+}
+
+#[derive(Debug)]
+struct Current {
+    numbers: Arc<SessionNumbers>,
+    /// When this handle began its latest write.
+    last_write: Option<Instant>,
 }
 
 impl<C: TypeConfig> Raft<C> {
     /// Creates a session for a local client. It costs nothing until its first write.
     ///
-    /// A session supports concurrent writes, so a server may share one among its callers. Remote clients that fail over
-    /// between nodes use [`write_in_session`](Self::write_in_session).
+    /// A session supports concurrent writes, so a server may share one among its callers. It may also create one for each request,
+    /// which continues one that was just dropped. Remote clients that fail over between nodes use [`write_in_session`](Self::write_in_session).
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) {
@@ -48,7 +55,9 @@ impl<C: TypeConfig> Raft<C> {
     /// # }
     /// ```
     pub fn session(&self) -> Session<C> {
-        Session { raft: self.clone(), numbers: Mutex::new(self.new_numbers()) }
+        let shared = self.shared();
+        let numbers = shared.spare_sessions.take(|| shared.clock.now()).unwrap_or_else(|| self.new_numbers());
+        Session { raft: self.clone(), current: Mutex::new(Current { numbers, last_write: None }) }
     }
 
     fn new_numbers(&self) -> Arc<SessionNumbers> {
@@ -102,29 +111,53 @@ impl<C: TypeConfig> Session<C> {
     where
         C::Command: Clone,
     {
-        let numbers = self.current();
-        match self.write_as(&numbers.begin(), command).await {
-            // The session has expired and the command was not applied, so retry in a new session.
-            Err(WriteError::SessionOver) => self.write_as(&self.renew(&numbers).begin(), command).await,
-            outcome => outcome,
+        let began = self.raft.shared().clock.now();
+        let numbers = {
+            let mut current = lock(&self.current);
+            current.last_write = Some(began);
+            current.numbers.clone()
+        };
+        let mut failed = None;
+        if let Some((write, name)) = numbers.try_begin() {
+            match self.raft.write_in_session(name, command.clone()).await {
+                Ok(response) => return Ok(response),
+                Err(error) => failed = Some((write, error)),
+            }
         }
+        // Boxed, to keep the future of the common case small.
+        Box::pin(async {
+            if let Some((write, error)) = failed {
+                match self.retry(&write, command, began, Some(error)).await {
+                    // The session has expired and the command was not applied, so retry in a new session.
+                    Err(WriteError::SessionOver) => {}
+                    outcome => return outcome,
+                }
+            }
+            self.retry(&self.renew(&numbers).begin(), command, began, None).await
+        })
+        .await
     }
 
-    async fn write_as(
+    /// Makes attempts until the outcome is final. `failed` is the error of one that has been made.
+    async fn retry(
         &self,
         write: &NumberedWrite<'_>,
         command: &C::Command,
+        began: Instant,
+        mut failed: Option<WriteError<C>>,
     ) -> Result<C::Response, WriteError<C>>
     where
         C::Command: Clone,
     {
         let (mut unknown, mut busy_pause) = (None, Duration::ZERO);
         let shared = self.raft.shared();
-        let began = shared.clock.now();
         loop {
-            let error = match self.raft.write_in_session(write.name(), command.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
+            let error = match failed.take() {
+                Some(error) => error,
+                None => match self.raft.write_in_session(write.name(), command.clone()).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => error,
+                },
             };
             let mut pause = Duration::from_millis(shared.config().heartbeat_interval_ms());
             match error {
@@ -163,18 +196,21 @@ impl<C: TypeConfig> Session<C> {
         Some(WriteError::WrongNode { reason, leader })
     }
 
-    /// The current session, or a new one if the current one has too many open writes.
-    fn current(&self) -> Arc<SessionNumbers> {
-        let numbers = lock(&self.numbers).clone();
-        if numbers.has_room() { numbers } else { self.renew(&numbers) }
-    }
-
     /// Replaces the session `old` with a new one, unless a concurrent write has already done so.
     fn renew(&self, old: &Arc<SessionNumbers>) -> Arc<SessionNumbers> {
-        let mut numbers = lock(&self.numbers);
-        if Arc::ptr_eq(&numbers, old) {
+        let numbers = &mut lock(&self.current).numbers;
+        if Arc::ptr_eq(numbers, old) {
             *numbers = self.raft.new_numbers();
         }
         numbers.clone()
+    }
+}
+
+impl<C: TypeConfig> Drop for Session<C> {
+    fn drop(&mut self) {
+        let current = lock(&self.current);
+        if let Some(last_write) = current.last_write {
+            self.raft.shared().spare_sessions.put(current.numbers.clone(), last_write);
+        }
     }
 }

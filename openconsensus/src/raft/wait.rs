@@ -49,7 +49,7 @@ impl<C: TypeConfig> Wait<C> {
             if is_true(&last) {
                 return Ok(last);
             }
-            let changed = Box::pin(watch.changed());
+            let changed = Box::pin(watch.changed_promptly());
             last = match select(changed, &mut timeout).await {
                 Either::Left((metrics, _)) => metrics,
                 Either::Right(((), _)) => return Err(self.timed_out(condition, &last)),

@@ -10,7 +10,7 @@ use crate::monitoring::metrics::{Histograms, RaftMetrics};
 use crate::network::NetworkError;
 use crate::runtime::IfThreadSafe;
 use crate::sync::clock::Clock;
-use crate::sync::{Latest, Watch, lock};
+use crate::sync::{Interest, Latest, Watch, lock};
 use crate::types::TypeConfig;
 
 /// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node alive.
@@ -48,19 +48,19 @@ impl<C: TypeConfig> MetricsWatch<C> {
 
     /// Returns the latest metrics, without marking them as seen for [`changed`](Self::changed).
     pub fn latest(&self) -> Arc<RaftMetrics<C>> {
-        self.complete(&self.watch.source.latest())
+        self.complete(&self.watch.latest())
     }
 
     /// The health of this node and, on a leader, of its peers. It is published with the metrics, so [`changed`](Self::changed) waits
     /// for both.
     pub fn health(&self) -> Health<C> {
-        self.watch.source.latest().health.clone()
+        self.watch.latest().health.clone()
     }
 
     /// Why [`health`](Self::health) shows `peer` as unreachable or lagging, if the network
     /// [knows](crate::RaftNetwork::failure): for example, a size limit that an entry exceeds.
     pub fn network_failure(&self, peer: C::NodeId) -> Option<NetworkError> {
-        let published = self.watch.source.latest();
+        let published = self.watch.latest();
         published.network_failures.iter().find(|(id, _)| *id == peer).map(|(_, error)| error.clone())
     }
 
@@ -76,17 +76,24 @@ impl<C: TypeConfig> MetricsWatch<C> {
     ///
     /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or receives a new entry.
     pub fn clock_skew_ms(&self) -> Option<i64> {
-        self.watch.source.latest().clock_skew_ms(self.clock.get())
+        self.watch.latest().clock_skew_ms(self.clock.get())
     }
 
     /// Waits for metrics that this method has not yet returned, and returns the latest. The first call returns at once.
     ///
     /// Changes of role, term and leader are published at once, others at most every
-    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). A stopped node publishes final metrics with
+    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). On a host where this call follows hundreds of busy groups, the
+    /// interval grows, by up to 80 ms; [`Raft::wait`](crate::Raft::wait) is not delayed. A stopped node publishes final metrics with
     /// [`fatal`](crate::RaftMetrics::fatal) set; after those, this never resolves.
     pub async fn changed(&mut self) -> Arc<RaftMetrics<C>> {
         let published = poll_fn(|cx| self.watch.poll_changed(cx)).await;
         self.complete(&published)
+    }
+
+    /// As [`changed`](Self::changed), without a host's further delay.
+    pub(super) async fn changed_promptly(&mut self) -> Arc<RaftMetrics<C>> {
+        self.watch.source.want(Interest::Prompt);
+        self.changed().await
     }
 }
 

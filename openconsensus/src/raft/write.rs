@@ -98,8 +98,8 @@ impl<C: TypeConfig> Raft<C> {
 
     /// Like [`write`](Self::write), but only if the precondition holds when the leader appends the command.
     ///
-    /// [`Condition::Term`] fences a deposed leader. [`Condition::NothingAfter`] gives optimistic concurrency over the
-    /// whole log; for a condition on one key, compare in the state machine.
+    /// [`Condition::Term`] fences a deposed leader, and concurrent writes with the same term share a batch.
+    /// [`Condition::NothingAfter`] gives optimistic concurrency over the whole log; for a condition on one key, compare in the state machine.
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) -> Result<(), Box<dyn std::error::Error>> {
@@ -123,11 +123,22 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn write_if(
         &self,
         condition: Condition,
-        command: C::Command,
+        mut command: C::Command,
     ) -> Result<C::Response, WriteError<C>> {
-        let commands = Commands::from(vec![command]).only_if(condition);
-        let mut responses = self.write_many(commands).await?;
-        Ok(responses.pop().expect("one command has one response"))
+        let (bytes, version) = (self.admit(&mut command)?, C::command_version(&command));
+        self.require_version(version).await?;
+        let mut handle = match condition {
+            Condition::Term(term) if version <= self.schema_version_in_use() => {
+                let queued = self.shared().writes.push_in_term(command, term, bytes);
+                queued.map_err(|error| self.enqueue_error(&error))?
+            }
+            Condition::Term(_) | Condition::NothingAfter(_) => self.enqueue_many(
+                Commands::from(vec![command]).only_if(condition),
+                bytes,
+                EnqueueMode::Batch,
+            )?,
+        };
+        poll_fn(|cx| handle.poll(cx)).await
     }
 
     /// Replicates commands in order and returns their responses. This is not atomic, and other writes may interleave.

@@ -1,6 +1,6 @@
 //! `SessionNumbers`: the client side of a session.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use super::table::OPEN_WRITES_MAX;
@@ -28,7 +28,22 @@ pub struct SessionNumbers {
 #[derive(Debug, Default)]
 struct State {
     last: u64,
-    open: BTreeSet<u64>,
+    /// In ascending order. Writes usually end in that order too.
+    open: VecDeque<u64>,
+}
+
+impl State {
+    #[inline]
+    fn has_room(&self) -> bool {
+        self.open.front().is_none_or(|oldest| self.last - oldest < OPEN_WRITES_MAX as u64 / 2)
+    }
+
+    #[inline]
+    fn begin(&mut self) -> u64 {
+        self.last += 1;
+        self.open.push_back(self.last);
+        self.last
+    }
 }
 
 /// An open write. Dropping it lets the cluster discard the response.
@@ -52,21 +67,25 @@ impl SessionNumbers {
     /// Whether the session has capacity for more writes; if not, start another. False once half of
     /// [`Sessions::OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes have started since the oldest open one.
     pub fn has_room(&self) -> bool {
-        let state = self.lock();
-        let oldest = state.open.first().copied().unwrap_or(state.last);
-        state.last - oldest < OPEN_WRITES_MAX as u64 / 2
+        self.lock().has_room()
     }
 
     /// Begins the next write.
     pub fn begin(&self) -> NumberedWrite<'_> {
+        NumberedWrite { numbers: self, number: self.lock().begin() }
+    }
+
+    /// Begins the next write if the session [has room](Self::has_room). Also returns its name for the first attempt.
+    #[inline]
+    pub(crate) fn try_begin(&self) -> Option<(NumberedWrite<'_>, SessionWrite)> {
         let mut state = self.lock();
-        state.last += 1;
-        let number = state.last;
-        state.open.insert(number);
-        NumberedWrite { numbers: self, number }
+        let number = state.has_room().then(|| state.begin())?;
+        let name = SessionWrite { session: self.session, number, oldest_open: state.open[0] };
+        Some((NumberedWrite { numbers: self, number }, name))
     }
 
     /// Ignores poisoning, because no panic can leave the state inconsistent.
+    #[inline]
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -75,14 +94,20 @@ impl SessionNumbers {
 impl NumberedWrite<'_> {
     /// The id to send with the command. Call it for each attempt, so that the cluster can discard old responses sooner.
     pub fn name(&self) -> SessionWrite {
-        let oldest_open = self.numbers.lock().open.first().copied().unwrap_or(self.number);
+        let oldest_open = self.numbers.lock().open.front().copied().unwrap_or(self.number);
         SessionWrite { session: self.numbers.session, number: self.number, oldest_open }
     }
 }
 
 impl Drop for NumberedWrite<'_> {
+    #[inline]
     fn drop(&mut self) {
-        self.numbers.lock().open.remove(&self.number);
+        let open = &mut self.numbers.lock().open;
+        if open.front() == Some(&self.number) {
+            open.pop_front();
+        } else if let Ok(at) = open.binary_search(&self.number) {
+            open.remove(at);
+        }
     }
 }
 

@@ -1,19 +1,24 @@
 //! `Sessions`: the replicated table that deduplicates retried writes (Raft thesis, 6.3).
 
+mod blocks;
 mod large;
+mod recency;
 mod rows;
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::entries::Entries;
 use crate::error::WriteError;
 use crate::sync::lock;
-use crate::types::{Index, LogTime, Payload, SessionId, SessionWrite, Stamp, TypeConfig};
+use crate::types::{Index, LogTime, Payload, SessionId, SessionWrite, Stamp, TypeConfig, WordHash};
 
+use blocks::{BLOCK_WRITES, BlockId, Session, Slot, block_of};
 use large::LargeResponses;
+use recency::Recency;
 
 /// The session table: recent sessions and the responses that their clients may request again.
 ///
@@ -24,11 +29,12 @@ use large::LargeResponses;
 /// deduplicated, and a retry gets [`WriteError::SessionOver`].
 #[derive(Clone, Debug)]
 pub struct Sessions<C: TypeConfig> {
-    sessions: BTreeMap<SessionId, Session<C::Response>>,
-    /// All sessions, ordered by the timestamp of their latest write.
-    by_last_use: BTreeSet<(LogTime, SessionId)>,
+    sessions: SessionMap<C::Response>,
+    recency: Recency,
     /// The number of cached responses in all sessions.
     slots: usize,
+    /// [`ANSWERS_MAX`](Self::ANSWERS_MAX), which only tests lower.
+    slots_max: usize,
     /// An unknown session whose `SessionId::after` is below this index counts as expired, because it may have been
     /// evicted.
     expired_below: Index,
@@ -36,43 +42,16 @@ pub struct Sessions<C: TypeConfig> {
     schema_version: u32,
     /// `None` if there are none, and while the [`Decisions`] of a batch have them.
     large: Option<Box<LargeResponses>>,
+    /// Not replicated: how many batches this table has decided.
+    batches: u64,
     /// Reveals a witness through a wrapper that does not forward `is_witness`.
     pub(crate) is_of_witness: bool,
     /// Not replicated: see [`avoiding_replay`](Self::avoiding_replay).
     pub(crate) avoids_replay: bool,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-struct Session<R> {
-    last_used: LogTime,
-    oldest_open: u64,
-    /// The number of cached responses in all blocks.
-    slots: usize,
-    /// The blocks that hold responses that the client may still request, by sequence number divided by
-    /// [`BLOCK_WRITES`].
-    blocks: BTreeMap<u64, Block<R>>,
-}
-
-/// The responses to consecutive writes of a session, stored as one row. A row per response would dominate the cost of
-/// applying a write. A block depends only on its own writes, so it is identical on all nodes.
-#[derive(Clone, Debug, PartialEq)]
-struct Block<R> {
-    /// The timestamp of the block's latest write. `oldest_open` is the session's value at that write.
-    last_used: LogTime,
-    oldest_open: u64,
-    /// Sorted by sequence number.
-    slots: Vec<(u64, Slot<R>)>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Slot<R> {
-    Known(R),
-    /// The command is being applied. Its response will be at this position among the batch's responses.
-    Pending(usize),
-    /// The write was applied, but its response was discarded or cannot be decoded. Stored bytes are kept for a
-    /// build that can.
-    Unreadable(Option<Box<[u8]>>),
-}
+/// Each node has its own order, on which nothing may depend.
+type SessionMap<R> = HashMap<SessionId, Session<R>, WordHash>;
 
 /// A change to the stored session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,8 +67,10 @@ pub struct SessionRow {
 pub(crate) struct Decisions<C: TypeConfig> {
     /// The entries whose commands must not be applied, in order.
     pub(crate) skipped: Vec<(Index, SessionWrite)>,
-    /// The changed blocks, in their state after the batch, sorted by id.
-    stored: Vec<(BlockId, Block<C::Response>)>,
+    /// The changed blocks, in their state after the batch.
+    stored: Vec<StoredBlock>,
+    /// The slots of those blocks.
+    slots: Vec<(u64, Slot<C::Response>)>,
     steps: Vec<Step>,
     /// Borrowed from the table, because only the state machine's codec can tell the size of a response.
     large: Mutex<Option<Box<LargeResponses>>>,
@@ -99,8 +80,15 @@ pub(crate) struct Decisions<C: TypeConfig> {
     schema_version: Option<u32>,
 }
 
-/// A session and the number of one of its blocks.
-type BlockId = (SessionId, u64);
+/// A block whose row a batch stores.
+#[derive(Debug)]
+struct StoredBlock {
+    id: BlockId,
+    last_used: LogTime,
+    oldest_open: u64,
+    /// Its part of [`Decisions::slots`].
+    slots: Range<usize>,
+}
 
 /// A change to one block.
 #[derive(Debug)]
@@ -112,39 +100,13 @@ enum Step {
 }
 
 /// What the current batch has changed so far, in order.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Changes {
     steps: Vec<Step>,
+    /// Each written block, once.
+    written: Vec<BlockId>,
     has_evictions: bool,
 }
-
-impl Changes {
-    fn remove<R>(&mut self, session: SessionId, blocks: BTreeMap<u64, Block<R>>) {
-        self.steps.extend(blocks.into_keys().map(|block| Step::Remove((session, block))));
-    }
-
-    fn written(&self) -> Vec<BlockId> {
-        let mut blocks = Vec::new();
-        for step in &self.steps {
-            if let Step::Write { write, .. } = step
-                && blocks.last() != Some(&block_of(write))
-            {
-                blocks.push(block_of(write));
-            }
-        }
-        blocks.sort_unstable();
-        blocks.dedup();
-        blocks
-    }
-}
-
-#[inline]
-fn block_of(write: &SessionWrite) -> BlockId {
-    (write.session, write.number / BLOCK_WRITES)
-}
-
-/// The number of sequence numbers per block.
-const BLOCK_WRITES: u64 = 16;
 
 /// [`Sessions::OPEN_WRITES_MAX`], for code that has no `TypeConfig`.
 pub(super) const OPEN_WRITES_MAX: usize = 25_000;
@@ -152,12 +114,14 @@ pub(super) const OPEN_WRITES_MAX: usize = 25_000;
 impl<C: TypeConfig> Default for Sessions<C> {
     fn default() -> Self {
         Self {
-            sessions: BTreeMap::new(),
-            by_last_use: BTreeSet::new(),
+            sessions: HashMap::with_hasher(WordHash::random()),
+            recency: Recency::default(),
             slots: 0,
+            slots_max: Self::ANSWERS_MAX,
             expired_below: 0,
             schema_version: 1,
             large: None,
+            batches: 0,
             is_of_witness: false,
             avoids_replay: false,
         }
@@ -212,9 +176,11 @@ impl<C: TypeConfig> Sessions<C> {
     pub(crate) fn decide(&mut self, entries: &Entries<C>, version: u32) -> Decisions<C> {
         let schema_version = (self.schema_version < version).then_some(version);
         self.schema_version = self.schema_version.max(version);
-        let (mut skipped, mut changes) = (Vec::new(), Changes::default());
-        changes.steps.reserve(entries.len());
-        let mut position = 0;
+        self.batches += 1;
+        // A block is removed about as often as one is filled.
+        let steps = Vec::with_capacity(entries.len() + entries.len() / BLOCK_WRITES as usize + 1);
+        let mut changes = Changes { steps, written: Vec::with_capacity(entries.len()), has_evictions: false };
+        let (mut skipped, mut position) = (Vec::new(), 0);
         for entry in entries.iter() {
             let is_applied = match &entry.payload {
                 Payload::InSession(command) => {
@@ -229,20 +195,29 @@ impl<C: TypeConfig> Sessions<C> {
             };
             position += usize::from(is_applied);
         }
-        let block = |id: BlockId| Some((id, self.sessions.get(&id.0)?.blocks.get(&id.1)?.clone()));
-        let stored = changes.written().into_iter().filter_map(block).collect();
+        let (mut stored, mut slots) = (Vec::with_capacity(changes.written.len()), Vec::new());
+        slots.reserve_exact(entries.len());
+        for id in changes.written {
+            // The same batch may have removed the block.
+            if let Some(block) = self.sessions.get(&id.0).and_then(|session| session.block(id.1)) {
+                let (start, last_used, oldest_open) = (slots.len(), block.last_used, block.oldest_open);
+                block.slots.iter().for_each(|slot| slots.push(slot.clone()));
+                stored.push(StoredBlock { id, last_used, oldest_open, slots: start..slots.len() });
+            }
+        }
         let expired_below = changes.has_evictions.then_some(self.expired_below);
         let large = Mutex::new(self.large.take());
-        Decisions { skipped, stored, steps: changes.steps, large, expired_below, schema_version }
+        Decisions { skipped, stored, slots, steps: changes.steps, large, expired_below, schema_version }
     }
 
     /// Whether to apply `write`. If so, reserves a slot for its response, which will be at `position` among the batch's
     /// responses.
+    #[inline]
     fn admits(&mut self, at: Stamp, write: &SessionWrite, position: usize, changes: &mut Changes) -> bool {
-        while let Some((last_used, id)) = self.by_last_use.first().copied()
-            && last_used + Self::IDLE <= at.time
-        {
-            self.evict(id, changes);
+        while self.recency.earliest().is_some_and(|earliest| earliest + Self::IDLE <= at.time) {
+            if let Some(idle) = self.recency.take_first(&self.sessions) {
+                self.evict(idle, changes);
+            }
         }
         let id = write.session;
         // A valid `after` precedes the entry. Evicting a session with a higher one would expire sessions that start later.
@@ -250,51 +225,57 @@ impl<C: TypeConfig> Sessions<C> {
             return false;
         }
         let session = match self.sessions.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(_) if id.after < self.expired_below => return false,
-            session => session.or_default(),
+            Entry::Vacant(unknown) => {
+                self.recency.list(at.time, id);
+                unknown.insert(Session::new(at.time))
+            }
         };
         let oldest_open = session.oldest_open.max(write.oldest_open.min(write.number));
         if write.number < oldest_open || session.slot(write.number).is_some() {
             return false;
         }
-        let (block, first_open) = (write.number / BLOCK_WRITES, oldest_open / BLOCK_WRITES);
-        let has_old_blocks = session.blocks.first_key_value().is_some_and(|(first, _)| *first < first_open);
-        if Self::OPEN_WRITES_MAX <= session.slots && !has_old_blocks {
+        if Self::OPEN_WRITES_MAX <= session.slots && !session.has_closed_blocks(oldest_open) {
             return false;
         }
-        session.oldest_open = oldest_open;
-        let before = session.slots;
-        if has_old_blocks {
-            let open = session.blocks.split_off(&first_open);
-            let closed = std::mem::replace(&mut session.blocks, open);
-            session.slots -= closed.values().map(|block| block.slots.len()).sum::<usize>();
-            changes.remove(id, closed);
+        let (write, before) = (SessionWrite { oldest_open, ..*write }, session.slots);
+        // The rows and the list of sessions rely on a last use that never decreases, even in a log that a program has built itself.
+        let time = at.time.max(session.last_used);
+        let on_removal = |block| changes.steps.push(Step::Remove((id, block)));
+        let block = session.reserve(time, &write, position, on_removal);
+        if std::mem::replace(&mut block.batch, self.batches) != self.batches {
+            changes.written.push(block_of(&write));
         }
-        let own = session.blocks.entry(block).or_default();
-        session.slots -= own.slots.len();
-        own.reserve(at.time, oldest_open, write.number, position);
-        session.slots += own.slots.len();
         self.slots = self.slots + session.slots - before;
-        let last_used = std::mem::replace(&mut session.last_used, at.time);
-        self.by_last_use.remove(&(last_used, id));
-        while Self::ANSWERS_MAX < self.slots
-            && let Some((_, oldest)) = self.by_last_use.first().copied()
-        {
-            self.evict(oldest, changes);
+        if self.slots_max < self.slots {
+            self.evict_others(id, changes);
         }
-        // Only after the eviction above, which must not pick this session: its response has yet to be stored.
-        self.by_last_use.insert((at.time, id));
-        let write = SessionWrite { oldest_open, ..*write };
-        changes.steps.push(Step::Write { write, time: at.time, position });
+        changes.steps.push(Step::Write { write, time, position });
         true
+    }
+
+    /// Restores [`ANSWERS_MAX`](Self::ANSWERS_MAX). It spares the `writer`, whose response has yet to be stored.
+    #[inline(never)]
+    fn evict_others(&mut self, writer: SessionId, changes: &mut Changes) {
+        let mut is_writer_taken = false;
+        while self.slots_max < self.slots && self.recency.earliest().is_some() {
+            match self.recency.take_first(&self.sessions) {
+                Some(oldest) if oldest == writer => is_writer_taken = true,
+                Some(oldest) => self.evict(oldest, changes),
+                None => {}
+            }
+        }
+        if is_writer_taken {
+            self.recency.list(self.sessions[&writer].last_used, writer);
+        }
     }
 
     fn evict(&mut self, id: SessionId, changes: &mut Changes) {
         let Some(session) = self.sessions.remove(&id) else { return };
-        self.by_last_use.remove(&(session.last_used, id));
         self.slots -= session.slots;
         self.expired_below = self.expired_below.max(id.after + 1);
-        changes.remove(id, session.blocks);
+        changes.steps.extend(session.blocks.iter().map(|block| Step::Remove((id, block.number))));
         changes.has_evictions = true;
     }
 
@@ -309,15 +290,19 @@ impl<C: TypeConfig> Sessions<C> {
         let mut responses = responses.into_iter();
         let mut skipped = decisions.skipped.iter().peekable();
         let commands = entries.iter().filter(|entry| entry.payload.command().is_some());
-        let outcomes = commands
-            .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
-                Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {
-                    Slot::Known(response) => Some(response.clone()),
-                    Slot::Pending(_) | Slot::Unreadable(_) => None,
-                },
-                None => responses.next(),
-            })
-            .collect();
+        let outcomes = if decisions.skipped.is_empty() {
+            responses.map(Some).collect()
+        } else {
+            commands
+                .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
+                    Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {
+                        Slot::Known(response) => Some(response.clone()),
+                        Slot::Pending(_) | Slot::Unreadable(_) => None,
+                    },
+                    None => responses.next(),
+                })
+                .collect()
+        };
         if let Some(large) = lock(&decisions.large).take() {
             self.discard(large);
         }
@@ -326,12 +311,13 @@ impl<C: TypeConfig> Sessions<C> {
 
     /// Fills the reserved slots with the responses of the applied commands.
     fn record(&mut self, decisions: &Decisions<C>, responses: &[C::Response]) {
-        for ((session, number), block) in &decisions.stored {
-            let known = self.sessions.get_mut(session).and_then(|session| session.blocks.get_mut(number));
-            let slots = known.into_iter().flat_map(|block| &mut block.slots);
-            for ((_, known), (_, slot)) in slots.zip(&block.slots) {
+        for StoredBlock { id: (session, number), .. } in &decisions.stored {
+            let Some(block) = self.sessions.get_mut(session).and_then(|it| it.block_mut(*number)) else {
+                continue;
+            };
+            for (_, slot) in &mut block.slots {
                 if let Slot::Pending(position) = slot {
-                    *known = Slot::Known(responses[*position].clone());
+                    *slot = Slot::Known(responses[*position].clone());
                 }
             }
         }
@@ -347,64 +333,11 @@ impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
 impl<C: TypeConfig> Sessions<C> {
     /// As `==`, with `same` for the responses.
     pub(crate) fn eq_by(&self, other: &Self, same: impl Fn(&C::Response, &C::Response) -> bool) -> bool {
-        let same_slot = |one: &Slot<_>, other: &Slot<_>| match (one, other) {
-            (Slot::Known(one), Slot::Known(other)) => same(one, other),
-            (Slot::Pending(one), Slot::Pending(other)) => one == other,
-            (Slot::Unreadable(one), Slot::Unreadable(other)) => one == other,
-            (Slot::Known(_) | Slot::Pending(_) | Slot::Unreadable(_), _) => false,
-        };
-        let same_block = |one: &Block<_>, Block { last_used, oldest_open, slots }: &Block<_>| {
-            (one.last_used, one.oldest_open, one.slots.len()) == (*last_used, *oldest_open, slots.len())
-                && one
-                    .slots
-                    .iter()
-                    .zip(slots)
-                    .all(|(one, other)| one.0 == other.0 && same_slot(&one.1, &other.1))
-        };
-        let same_session =
-            |one: &Session<_>, Session { last_used, oldest_open, slots, blocks }: &Session<_>| {
-                (one.last_used, one.oldest_open, one.slots) == (*last_used, *oldest_open, *slots)
-                    && one.blocks.keys().eq(blocks.keys())
-                    && one.blocks.values().zip(blocks.values()).all(|(one, other)| same_block(one, other))
-            };
-        (self.expired_below, &self.by_last_use) == (other.expired_below, &other.by_last_use)
-            && self.schema_version == other.schema_version
-            && self.sessions.keys().eq(other.sessions.keys())
-            && self
-                .sessions
-                .values()
-                .zip(other.sessions.values())
-                .all(|(one, other)| same_session(one, other))
-    }
-}
-
-impl<R> Default for Session<R> {
-    fn default() -> Self {
-        Self { last_used: LogTime::ZERO, oldest_open: 0, slots: 0, blocks: BTreeMap::new() }
-    }
-}
-
-impl<R> Session<R> {
-    fn slot(&self, number: u64) -> Option<&Slot<R>> {
-        let slots = &self.blocks.get(&(number / BLOCK_WRITES))?.slots;
-        let at = slots.binary_search_by_key(&number, |(write, _)| *write).ok()?;
-        Some(&slots[at].1)
-    }
-}
-
-impl<R> Default for Block<R> {
-    fn default() -> Self {
-        Self { last_used: LogTime::ZERO, oldest_open: 0, slots: Vec::new() }
-    }
-}
-
-impl<R> Block<R> {
-    /// Reserves a slot for write `number`, and drops the responses that the client can no longer request.
-    fn reserve(&mut self, last_used: LogTime, oldest_open: u64, number: u64, position: usize) {
-        (self.last_used, self.oldest_open) = (last_used, oldest_open);
-        self.slots.retain(|(write, _)| oldest_open <= *write);
-        let at = self.slots.partition_point(|(write, _)| *write < number);
-        self.slots.insert(at, (number, Slot::Pending(position)));
+        let is_in_other =
+            |(id, one): (_, &Session<_>)| other.sessions.get(id).is_some_and(|other| one.eq_by(other, &same));
+        (self.expired_below, self.schema_version) == (other.expired_below, other.schema_version)
+            && self.sessions.len() == other.sessions.len()
+            && self.sessions.iter().all(is_in_other)
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) struct Tracked<'a, I> {
 impl<T, I: Iterator<Item = (Stamp, T)>> Iterator for Tracked<'_, I> {
     type Item = (Stamp, T);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.commands.next();
         if let Some(cursor) = self.cursor {

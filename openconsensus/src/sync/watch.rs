@@ -1,6 +1,6 @@
 //! A watch channel: holds the latest value and wakes readers when it is replaced.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -13,12 +13,21 @@ use super::{Reasons, Signal, lock};
 /// Resolves when its sender is dropped.
 type Replaced = Shared<oneshot::Receiver<()>>;
 
+/// How soon the readers want a newer value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Interest {
+    None,
+    /// A reader follows all changes, so its demand never ends. The source may slow it down.
+    Steady,
+    Prompt,
+}
+
 /// A value that a worker publishes and any number of [`Watch`]es read.
 pub(crate) struct Latest<T> {
     state: Mutex<State<T>>,
-    /// The value was read or awaited since it was published.
-    is_wanted: AtomicBool,
-    /// Raised when the value becomes wanted.
+    /// The highest [`Interest`] since the value was published.
+    interest: AtomicU8,
+    /// Raised when the demand grows.
     source: Option<Arc<Signal>>,
 }
 
@@ -33,14 +42,14 @@ impl<T> Latest<T> {
         Self::on_demand(first, None)
     }
 
-    /// For a `source` that publishes some values only when they are [wanted](Self::is_wanted).
+    /// For a `source` that publishes some values only on [demand](Self::interest).
     pub(crate) fn on_demand(first: T, source: Option<Arc<Signal>>) -> Arc<Self> {
         let state = Mutex::new(State { value: Arc::new(first), replaced: None });
-        Arc::new(Self { state, is_wanted: false.into(), source })
+        Arc::new(Self { state, interest: AtomicU8::new(Interest::None as u8), source })
     }
 
     pub(crate) fn latest(&self) -> Arc<T> {
-        self.want();
+        self.want(Interest::Prompt);
         self.published()
     }
 
@@ -49,13 +58,16 @@ impl<T> Latest<T> {
         lock(&self.state).value.clone()
     }
 
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.source.is_none() || self.is_wanted.load(Ordering::Acquire)
+    pub(crate) fn interest(&self) -> Interest {
+        let levels = [Interest::None, Interest::Steady, Interest::Prompt];
+        self.source
+            .as_ref()
+            .map_or(Interest::Prompt, |_| levels[usize::from(self.interest.load(Ordering::Acquire))])
     }
 
-    fn want(&self) {
+    pub(crate) fn want(&self, interest: Interest) {
         if let Some(source) = &self.source
-            && !self.is_wanted.swap(true, Ordering::AcqRel)
+            && self.interest.fetch_max(interest as u8, Ordering::AcqRel) < interest as u8
         {
             source.raise(Reasons::STATUS);
         }
@@ -63,7 +75,7 @@ impl<T> Latest<T> {
 
     /// Replaces the value and wakes all watches.
     pub(crate) fn publish(&self, value: T) {
-        self.is_wanted.store(false, Ordering::Release);
+        self.interest.store(Interest::None as u8, Ordering::Release);
         let state = State { value: Arc::new(value), replaced: None };
         let previous = std::mem::replace(&mut *lock(&self.state), state);
         // Outside the lock, because a woken task may read at once.
@@ -83,9 +95,15 @@ impl<T> Watch<T> {
         Self { source, replaced: None }
     }
 
+    /// The latest value. A watch that follows the changes does not hasten the next one by this.
+    pub(crate) fn latest(&self) -> Arc<T> {
+        self.source.want(if self.replaced.is_some() { Interest::Steady } else { Interest::Prompt });
+        self.source.published()
+    }
+
     pub(crate) fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Arc<T>> {
         if self.replaced.as_mut().is_some_and(|replaced| replaced.poll_unpin(cx).is_pending()) {
-            self.source.want();
+            self.source.want(Interest::Steady);
             return Poll::Pending;
         }
         let mut state = lock(&self.source.state);

@@ -83,10 +83,21 @@ impl<C: TypeConfig> Commands<C> {
         self.has_new_version = in_use < self.version();
     }
 
-    /// Whether the leader may reject this batch for its precondition or schema version. It must then not be merged with
-    /// other callers' commands.
+    /// Whether the leader's decision depends on what else is in the batch. It must then not be merged with other callers' commands.
     pub(crate) fn is_alone(&self) -> bool {
-        self.condition.is_some() || self.has_new_version
+        self.has_new_version
+            || match self.condition {
+                None => false,
+                // A session changes the error: see `Condition::Term`.
+                Some(Condition::Term(_)) => self.has_sessions(),
+                Some(Condition::NothingAfter(_)) => true,
+            }
+    }
+
+    /// Whether the batch may be merged with commands that have this precondition, and are not [alone](Self::is_alone).
+    #[inline]
+    pub(crate) fn may_merge(&self, condition: Option<Condition>) -> bool {
+        self.condition == condition && !self.is_alone()
     }
 
     /// Iterates over the commands alone.

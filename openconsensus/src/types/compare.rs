@@ -107,7 +107,7 @@ impl<C: TypeConfig> fmt::Display for Comparison<C> {
 #[non_exhaustive]
 pub enum NoDigest {
     /// It never responded, or not for [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
-    #[error("it does not respond: it is down, unreachable, or runs a release that cannot compare replicas")]
+    #[error("it does not respond: it is down or unreachable")]
     Unreachable,
     /// It was still applying entries or computing its digest.
     #[error("it did not finish in time; retry with a longer timeout")]

@@ -72,7 +72,7 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     pub(super) fn batch_applies(&mut self, now: Instant) {
         // The metrics of a plain node always count as wanted.
-        let are_metrics_wanted = self.hosted.is_some() && self.publisher.is_wanted;
+        let are_metrics_wanted = self.hosted.is_some() && self.publisher.is_wanted(now);
         self.batching.defers = now < self.batching.apply_at
             && self.engine.leading_term().is_none()
             && !are_metrics_wanted
@@ -107,7 +107,7 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn awaits_apply(&self, now: Instant) -> bool {
         let expects_write = self.batching.expects_write && now < self.batching.steady_until;
         let is_routine = self.engine.is_resting() && self.engine.has_dispatched_all() && self.is_unobserved();
-        !(expects_write && is_routine) || self.publisher.is_wanted || self.has_writes
+        !(expects_write && is_routine) || self.publisher.is_wanted(now) || self.has_writes
     }
 
     /// Ends each visit: has an unawaited call polled if it is needed by now. Returns when to collect it or to apply deferred entries.

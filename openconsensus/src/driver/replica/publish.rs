@@ -11,7 +11,7 @@ use crate::driver::state::published::{Clocks, Published};
 use crate::engine::Engine;
 use crate::health::HealthFault;
 use crate::monitoring::metrics::{RaftMetrics, RoleName, Standing};
-use crate::sync::lock;
+use crate::sync::{Interest, lock};
 use crate::types::{LogId, StoreId, Term, TypeConfig};
 
 use super::Replica;
@@ -28,12 +28,13 @@ pub(super) struct Publisher<C: TypeConfig> {
     settled: Option<StoreId>,
     /// The earliest time at which metrics may be published again.
     not_before: Instant,
+    /// The same for a steady demand, which shares a budget with the other nodes of the worker.
+    steady_not_before: Instant,
     /// When changed metrics are published even without demand.
     not_after: Instant,
     /// The state has changed since the last publication.
     pub(super) is_stale: bool,
-    /// A reader wants newer metrics.
-    pub(super) is_wanted: bool,
+    pub(super) interest: Interest,
     /// When the call of `current_snapshot` in flight began, and whether it is overdue.
     opening_since: Option<Instant>,
     is_opening_stalled: bool,
@@ -75,8 +76,8 @@ impl<C: TypeConfig> Replica<C> {
     /// Publishes changed metrics if they are due, or if the summary has changed.
     #[inline]
     pub(super) fn publish_if_due(&mut self, round: &mut Round<C>) {
-        let Publisher { summary, settled, is_wanted, not_before, not_after, is_stale, .. } = &self.publisher;
-        let due = if *is_wanted { not_before } else { not_after };
+        let Publisher { summary, settled, not_after, is_stale, .. } = &self.publisher;
+        let due = self.publisher.wanted_at().unwrap_or(*not_after);
         let standing = || {
             if settled.is_some() && *settled == self.engine.settled_store() {
                 summary.standing
@@ -84,7 +85,7 @@ impl<C: TypeConfig> Replica<C> {
                 self.engine.standing()
             }
         };
-        if *is_stale && (*due <= round.now || *summary != Summary::of(&self.engine, standing())) {
+        if *is_stale && (due <= round.now || *summary != Summary::of(&self.engine, standing())) {
             self.publish(round, false);
         }
     }
@@ -144,22 +145,26 @@ impl<C: TypeConfig> Replica<C> {
         {
             context.host_state.watchers.notify(context.group);
         }
-        (publisher.is_stale, publisher.is_wanted) = (false, shared.watch.is_wanted());
         publisher.not_before = round.now + interval;
+        let turn =
+            if publisher.interest == Interest::Steady { round.reserve_publication() } else { round.now };
+        publisher.steady_not_before = publisher.not_before.max(turn);
+        (publisher.is_stale, publisher.interest) = (false, shared.watch.interest());
         publisher.not_after = publisher.not_before + UNWANTED_AGE_MAX;
     }
 }
 
 impl<C: TypeConfig> Publisher<C> {
     /// The caller must have published the current metrics of `engine`.
-    pub(super) fn new(now: Instant, engine: &Engine<C>, is_wanted: bool) -> Self {
+    pub(super) fn new(now: Instant, engine: &Engine<C>, interest: Interest) -> Self {
         Self {
             summary: Summary::of(engine, engine.standing()),
             settled: None,
             not_before: now,
+            steady_not_before: now,
             not_after: now,
             is_stale: false,
-            is_wanted,
+            interest,
             opening_since: None,
             is_opening_stalled: false,
             election: None,
@@ -169,7 +174,22 @@ impl<C: TypeConfig> Publisher<C> {
 
     /// When a waiting reader should get newer metrics.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (self.is_stale && self.is_wanted).then_some(self.not_before)
+        self.wanted_at().filter(|_| self.is_stale)
+    }
+
+    #[inline]
+    fn wanted_at(&self) -> Option<Instant> {
+        match self.interest {
+            Interest::None => None,
+            Interest::Steady => Some(self.steady_not_before),
+            Interest::Prompt => Some(self.not_before),
+        }
+    }
+
+    /// Whether a reader waits for the effects of this visit. One whose turn is delayed does so only when that turn has come.
+    #[inline]
+    pub(super) fn is_wanted(&self, now: Instant) -> bool {
+        self.wanted_at().is_some_and(|due| due <= self.not_before.max(now))
     }
 
     /// Maintains the election span, which lasts from the first pre-vote until this node leads or follows.

@@ -15,6 +15,7 @@ use crate::engine::{Input, Reply};
 use crate::error::{ConfigError, Fatal, WriteError};
 use crate::health::Health;
 use crate::monitoring::metrics::{Histograms, RaftMetrics, RoleName};
+use crate::session::SpareSessions;
 use crate::sync::clock::Clock;
 use crate::sync::{Inbox, Latest, Reasons, RunQueue, Signal, TaskGuard, Tasks};
 use crate::types::{Index, TypeConfig};
@@ -64,6 +65,7 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// The last index of the latest applied batch that contains a session write. Unlike the metrics, it is updated
     /// before that write's client gets its response.
     pub(crate) session_applied: AtomicU64,
+    pub(crate) spare_sessions: SpareSessions,
     /// The state machine stores sessions.
     pub(crate) stores_sessions: bool,
     pub(crate) is_witness: bool,
@@ -130,6 +132,7 @@ impl<C: TypeConfig> Shared<C> {
             throttle,
             is_quiesced: AtomicBool::new(false),
             session_applied: AtomicU64::new(0),
+            spare_sessions: SpareSessions::default(),
             stores_sessions,
             is_witness,
             avoids_replay: AtomicBool::new(false),

@@ -54,3 +54,36 @@ fn retry_failing_its_condition_gets_first_response() {
     assert!(matches!(write(&[2, 3]), Err(WriteError::Unknown { .. })));
     assert_eq!(node.state_machine.with(|state| state.sum), 10);
 }
+
+/// The sessions and numbers of the writes in the node's log.
+fn logged_writes(node: &Node) -> Vec<(crate::SessionId, u64)> {
+    let name = |entry: &Entry<U64>| match &entry.payload {
+        Payload::InSession(command) => Some((command.write.session, command.write.number)),
+        Payload::Blank | Payload::Command(_) | Payload::Membership(_) => None,
+    };
+    node.log.with(|state| state.entries.values().filter_map(name).collect())
+}
+
+#[test]
+fn handle_for_each_request_continues_a_recent_session() {
+    let node = Node::leader(Config::default());
+    let write = |session: &crate::Session<U64>| node.runtime.run_until(session.write(&1)).unwrap().unwrap();
+    assert_eq!([(); 3].map(|()| write(&node.raft.session())), [1, 2, 3]);
+    let [held, concurrent] = [(); 2].map(|()| node.raft.session());
+    assert_eq!([write(&held), write(&concurrent)], [4, 5]);
+    node.runtime.advance(Duration::from_secs(1));
+    drop((held, concurrent));
+    assert_eq!(write(&node.raft.session()), 6);
+    let (sessions, numbers): (BTreeSet<_>, Vec<_>) = logged_writes(&node).into_iter().unzip();
+    assert_eq!((sessions.len(), numbers), (3, vec![1, 2, 3, 4, 1, 1]));
+}
+
+/// The next handle must not take the abandoned write's number, or it would get that write's response.
+#[test]
+fn abandoned_write_does_not_answer_the_next_handle() {
+    let node = Node::leader(Config::default());
+    node.state_machine.with(|state| state.apply_fault = Some(Fault::Hangs));
+    assert!(node.runtime.run_until(node.raft.session().write(&5)).is_none());
+    node.state_machine.release();
+    assert_eq!(node.runtime.run_until(node.raft.session().write(&7)), Some(Ok(12)));
+}

@@ -15,7 +15,7 @@ use crate::error::WriteError;
 use crate::load::{Calls, Overload};
 use crate::sync::clock::Clock;
 use crate::sync::{Reasons, Signal, lock};
-use crate::types::{Commands, LogId, SessionWrite, TypeConfig};
+use crate::types::{Commands, Condition, LogId, SessionWrite, Term, TypeConfig};
 
 use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
@@ -165,6 +165,28 @@ impl<C: TypeConfig> WriteQueue<C> {
         bytes: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
+        self.push_one(command, write, None, bytes, mode)
+    }
+
+    /// Queues the command of one caller, which only a leader of `term` may append.
+    pub(crate) fn push_in_term(
+        self: &Arc<Self>,
+        command: C::Command,
+        term: Term,
+        bytes: u64,
+    ) -> Result<ResponseHandle<C>, EnqueueError> {
+        self.push_one(command, None, Some(Condition::Term(term)), bytes, EnqueueMode::Single)
+    }
+
+    #[inline(always)]
+    fn push_one(
+        self: &Arc<Self>,
+        command: C::Command,
+        write: Option<SessionWrite>,
+        condition: Option<Condition>,
+        bytes: u64,
+        mode: EnqueueMode,
+    ) -> Result<ResponseHandle<C>, EnqueueError> {
         let mut state = lock(&self.state);
         self.check_shedding(&state, mode)?;
         let seq = state.next_seq;
@@ -172,7 +194,7 @@ impl<C: TypeConfig> WriteQueue<C> {
         let now = state.overload.is_some().then(|| self.clock.now());
         if let Some(last) = state.chunks.back_mut()
             && last.mode == mode
-            && !last.commands.is_alone()
+            && last.commands.may_merge(condition)
             && let Some(handle) = last.responder.join(seq, now.unwrap_or(last.since))
         {
             last.commands.push(command, write);
@@ -185,7 +207,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             }
             return Ok(handle);
         }
-        let mut commands = state.spare_buffers.pop().unwrap_or_default();
+        let mut commands = state.spare_buffers.pop().unwrap_or_default().only_if(condition);
         commands.push(command, write);
         self.push_chunk(state, commands, bytes, mode, None)
     }
@@ -289,8 +311,8 @@ impl<C: TypeConfig> WriteQueue<C> {
     }
 
     /// Takes chunks from the front while there is capacity, up to `count_max` commands and `bytes_max` bytes. The last
-    /// chunk may exceed `count_max`, and the first command or batch may exceed `bytes_max`. Commands with a
-    /// precondition or a new schema version are taken alone. A light load does not call `limit`.
+    /// chunk may exceed `count_max`, and the first command or batch may exceed `bytes_max`. All have the same
+    /// precondition, and some are [taken alone](Commands::is_alone). A light load does not call `limit`.
     pub(crate) fn take(
         &self,
         count_max: usize,
@@ -351,7 +373,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             let fitting = first.count_within(Load { commands: u64::MAX, bytes: bytes_left });
             let fitting = if chunks.is_empty() {
                 fitting.clamp(takeable.min(first.min_count()), takeable)
-            } else if first.commands.is_alone() {
+            } else if !first.commands.may_merge(chunks[0].commands.condition()) {
                 0
             } else {
                 fitting.min(takeable)
@@ -387,7 +409,7 @@ impl<C: TypeConfig> WriteQueue<C> {
                 is_timed,
             });
         }
-        let mut commands = Commands::default();
+        let mut commands = Commands::default().only_if(chunks[0].commands.condition());
         commands.reserve(count);
         let mut responders = Responders::with_capacity(chunks.len());
         let mut emptied = Vec::new();

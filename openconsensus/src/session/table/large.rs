@@ -3,12 +3,13 @@
 //! It discards responses, and never the record of a write. So it cannot change which commands are applied,
 //! and replicas agree on those whatever their releases and codecs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::types::{LogTime, SessionWrite, TypeConfig};
+use crate::types::{LogTime, SessionWrite, TypeConfig, WordHash};
 
+use super::blocks::{BlockId, Slot, block_of};
 use super::rows::{slots, without_responses};
-use super::{BlockId, Sessions, Slot, Step, block_of};
+use super::{Sessions, Step};
 
 /// Responses up to this size are limited by their number alone, to 25.6 MB.
 pub(super) const SMALL_BYTES_MAX: usize = 256;
@@ -17,9 +18,10 @@ pub(super) const SMALL_BYTES_MAX: usize = 256;
 pub(super) const LARGE_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 32 << 20 };
 
 /// An index of the large responses. It follows from the stored rows, so a restart does not change it.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct LargeResponses {
-    blocks: BTreeMap<BlockId, LargeBlock>,
+    /// Each node has its own order, on which nothing may depend.
+    blocks: HashMap<BlockId, LargeBlock, WordHash>,
     by_last_use: BTreeSet<(LogTime, BlockId)>,
     bytes: usize,
     /// What the current batch discards, once its rows have been requested.
@@ -30,10 +32,17 @@ pub(super) struct LargeResponses {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct LargeBlock {
     last_used: LogTime,
-    /// Their sizes, by sequence number.
-    sizes: BTreeMap<u64, usize>,
+    /// Their sequence numbers and sizes, in ascending order.
+    sizes: Vec<(u64, usize)>,
     /// The block's row without them, as of the latest batch.
     remainder: Vec<u8>,
+}
+
+impl Default for LargeResponses {
+    fn default() -> Self {
+        let blocks = HashMap::with_hasher(WordHash::random());
+        Self { blocks, by_last_use: BTreeSet::new(), bytes: 0, discarded: None }
+    }
 }
 
 impl LargeResponses {
@@ -91,19 +100,20 @@ impl LargeResponses {
             };
             let id = block_of(write);
             let mut block = LargeBlock { last_used: time, ..self.remove(id) };
-            block.sizes.retain(|number, _| write.oldest_open <= *number);
+            block.sizes.retain(|(number, _)| write.oldest_open <= *number);
             if LARGE_BYTES_MAX < bytes {
                 // It can never fit, so it displaces no others.
-                discarded.entry(id).or_default().sizes.insert(write.number, bytes);
+                discarded.entry(id).or_default().add(write.number, bytes);
             } else if SMALL_BYTES_MAX < bytes {
-                block.sizes.insert(write.number, bytes);
+                block.add(write.number, bytes);
             }
             self.insert(id, block);
             while LARGE_BYTES_MAX < self.bytes
                 && let Some((_, oldest)) = self.by_last_use.first().copied()
             {
                 let mut block = self.remove(oldest);
-                block.sizes.extend(discarded.remove(&oldest).unwrap_or_default().sizes);
+                let earlier = discarded.remove(&oldest).unwrap_or_default().sizes;
+                earlier.into_iter().for_each(|(number, bytes)| block.add(number, bytes));
                 discarded.insert(oldest, block);
             }
         }
@@ -112,7 +122,7 @@ impl LargeResponses {
 
     fn insert(&mut self, id: BlockId, block: LargeBlock) {
         if !block.sizes.is_empty() {
-            self.bytes += block.sizes.values().sum::<usize>();
+            self.bytes += block.bytes();
             self.by_last_use.insert((block.last_used, id));
             self.blocks.insert(id, block);
         }
@@ -120,15 +130,28 @@ impl LargeResponses {
 
     fn remove(&mut self, id: BlockId) -> LargeBlock {
         let Some(block) = self.blocks.remove(&id) else { return LargeBlock::default() };
-        self.bytes -= block.sizes.values().sum::<usize>();
+        self.bytes -= block.bytes();
         self.by_last_use.remove(&(block.last_used, id));
         block
     }
 }
 
 impl LargeBlock {
+    fn add(&mut self, write: u64, bytes: usize) {
+        let at = self.sizes.partition_point(|(number, _)| *number < write);
+        self.sizes.insert(at, (write, bytes));
+    }
+
+    fn has(&self, write: u64) -> bool {
+        self.sizes.iter().any(|(number, _)| *number == write)
+    }
+
+    fn bytes(&self) -> usize {
+        self.sizes.iter().map(|(_, bytes)| bytes).sum()
+    }
+
     fn strip(&self, row: &[u8]) -> Vec<u8> {
-        without_responses(row, |write| self.sizes.contains_key(&write))
+        without_responses(row, |write| self.has(write))
     }
 }
 
@@ -137,10 +160,10 @@ impl<C: TypeConfig> Sessions<C> {
     pub(super) fn discard(&mut self, mut large: Box<LargeResponses>) {
         // If the state machine has not requested the rows, the index is stale, and must never replace a row.
         let Some(discarded) = large.discarded.take() else { return };
-        for ((session, number), LargeBlock { sizes, .. }) in discarded {
-            let block = self.sessions.get_mut(&session).and_then(|session| session.blocks.get_mut(&number));
+        for ((session, number), discarded) in discarded {
+            let block = self.sessions.get_mut(&session).and_then(|session| session.block_mut(number));
             for (write, slot) in block.into_iter().flat_map(|block| &mut block.slots) {
-                if sizes.contains_key(write) {
+                if discarded.has(*write) {
                     *slot = Slot::Unreadable(None);
                 }
             }

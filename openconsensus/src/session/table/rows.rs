@@ -16,8 +16,9 @@ use crate::codec::EntryCodec;
 use crate::sync::lock;
 use crate::types::{CodecError, Index, LogTime, SessionId, TypeConfig};
 
+use super::blocks::{Block, BlockId, Session, Slot};
 use super::large::SMALL_BYTES_MAX;
-use super::{Block, BlockId, Decisions, SessionRow, Sessions, Slot, Step};
+use super::{Decisions, SessionRow, Sessions, Step, StoredBlock};
 
 const FORMAT_1: u8 = 1;
 const FORMAT_2: u8 = 2;
@@ -27,6 +28,9 @@ const NOT_STORED: u64 = u64::MAX;
 
 /// The format, the last use and the oldest open write of a block.
 const BLOCK_HEADER_BYTES: usize = 17;
+
+/// Room for a block of small responses.
+const BUFFER_BYTES: usize = 512;
 
 // Rows that belong to no session: their last number is 0.
 const EXPIRED_BELOW: [u8; 24] = [0; 24];
@@ -69,35 +73,38 @@ impl<C: TypeConfig> Sessions<C> {
                     C::SCHEMA.check_reads(sessions.schema_version).map_err(CodecError::into_unsupported)?;
                 }
                 key => {
-                    let (id, block) = (block_id(key)?, decode_block::<C, K>(value)?);
+                    let id = block_id(key)?;
+                    let block = decode_block::<C, K>(id.1, value)?;
                     if slots(&row)
                         .any(|(_, response)| response.is_some_and(|bytes| SMALL_BYTES_MAX < bytes.len()))
                     {
                         sessions.large.get_or_insert_default().load(id, block.last_used, &row);
                     }
-                    sessions.insert(id, block);
+                    sessions.insert(id.0, block);
                 }
             }
         }
-        sessions.by_last_use =
-            sessions.sessions.iter().map(|(id, session)| (session.last_used, *id)).collect();
+        for (id, session) in &mut sessions.sessions {
+            session.blocks.make_contiguous().sort_unstable_by_key(|block| block.number);
+            sessions.recency.list(session.last_used, *id);
+        }
         Ok(sessions)
     }
 
-    fn insert(&mut self, (id, number): BlockId, block: Block<C::Response>) {
-        let session = self.sessions.entry(id).or_default();
+    fn insert(&mut self, id: SessionId, block: Block<C::Response>) {
+        let session = self.sessions.entry(id).or_insert_with(|| Session::new(block.last_used));
         session.last_used = session.last_used.max(block.last_used);
         session.oldest_open = session.oldest_open.max(block.oldest_open);
         session.slots += block.slots.len();
         self.slots += block.slots.len();
-        session.blocks.insert(number, block);
+        session.blocks.push_back(block);
     }
 }
 
 impl<C: TypeConfig> Decisions<C> {
     /// The rows that the batch changes.
     pub(crate) fn rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> Vec<SessionRow> {
-        let mut rows = Vec::with_capacity(self.stored.len());
+        let mut rows = Vec::with_capacity(self.stored.len() + self.steps.len() / 8);
         for step in &self.steps {
             if let Step::Remove(id) = step {
                 rows.push(SessionRow { key: key(*id), value: None });
@@ -106,9 +113,12 @@ impl<C: TypeConfig> Decisions<C> {
         rows.extend(self.expired_below.map(|index| single(EXPIRED_BELOW, FORMAT_1, index)));
         rows.extend(self.schema_version.map(|version| single(SCHEMA_VERSION, FORMAT_2, version.into())));
         let (start, mut has_large) = (rows.len(), false);
-        for (id, block) in &self.stored {
-            let value = encode_block::<C, K>(block, responses, &mut has_large);
-            rows.push(SessionRow { key: key(*id), value: Some(value) });
+        // The store may keep a row, so each gets an allocation of its exact size.
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        for block in &self.stored {
+            let slots = &self.slots[block.slots.clone()];
+            has_large |= encode_block::<C, K>(block, slots, responses, &mut buffer);
+            rows.push(SessionRow { key: key(block.id), value: Some(buffer.clone()) });
         }
         let mut large = lock(&self.large);
         if has_large || large.is_some() {
@@ -117,7 +127,7 @@ impl<C: TypeConfig> Decisions<C> {
                 if append_response::<C, K>(&responses[position], &mut bytes) { bytes.len() } else { 0 }
             };
             let values = rows.drain(start..).filter_map(|row| row.value);
-            let mut blocks = self.stored.iter().map(|(id, _)| *id).zip(values).collect();
+            let mut blocks = self.stored.iter().map(|block| block.id).zip(values).collect();
             large.get_or_insert_default().limit(&self.steps, &mut blocks, &measure);
             rows.extend(
                 blocks.into_iter().map(|(id, value)| SessionRow { key: key(id), value: Some(value) }),
@@ -140,37 +150,40 @@ fn single(key: [u8; 24], format: u8, number: u64) -> SessionRow {
     SessionRow { key, value: Some([&[format], &number.to_le_bytes()[..]].concat()) }
 }
 
+/// Replaces `value` by the row of a block. Returns whether it has a large response.
+///
 /// Cannot fail: the commands are committed, so an error here would stop every node at every start.
 fn encode_block<C: TypeConfig, K: EntryCodec<C>>(
-    block: &Block<C::Response>,
+    block: &StoredBlock,
+    slots: &[(u64, Slot<C::Response>)],
     responses: &[C::Response],
-    has_large: &mut bool,
-) -> Vec<u8> {
-    let mut value = Vec::with_capacity(32 + 32 * block.slots.len());
+    value: &mut Vec<u8>,
+) -> bool {
+    let pair = |first: u64, second: u64| (u128::from(second) << 64 | u128::from(first)).to_le_bytes();
+    let mut has_large = false;
+    value.clear();
     value.push(FORMAT_1);
-    value.extend(block.last_used.as_millis().to_le_bytes());
-    value.extend(block.oldest_open.to_le_bytes());
-    for (number, slot) in &block.slots {
-        value.extend(number.to_le_bytes());
-        value.extend(NOT_STORED.to_le_bytes());
+    value.extend_from_slice(&pair(block.last_used.as_millis(), block.oldest_open));
+    for (number, slot) in slots {
+        value.extend_from_slice(&pair(*number, NOT_STORED));
         let start = value.len();
         let is_stored = match slot {
-            Slot::Known(response) => append_response::<C, K>(response, &mut value),
-            Slot::Pending(position) => append_response::<C, K>(&responses[*position], &mut value),
+            Slot::Known(response) => append_response::<C, K>(response, value),
+            Slot::Pending(position) => append_response::<C, K>(&responses[*position], value),
             Slot::Unreadable(bytes) => {
                 bytes.as_ref().inspect(|bytes| value.extend_from_slice(bytes)).is_some()
             }
         };
         if is_stored {
             let length = (value.len() - start) as u64;
-            *has_large |= (SMALL_BYTES_MAX as u64) < length;
+            has_large |= (SMALL_BYTES_MAX as u64) < length;
             value[start - 8..start].copy_from_slice(&length.to_le_bytes());
         } else {
             value.truncate(start);
             value[0] = FORMAT_2;
         }
     }
-    value
+    has_large
 }
 
 /// Returns whether the appended bytes represent `response`.
@@ -183,7 +196,10 @@ fn append_response<C: TypeConfig, K: EntryCodec<C>>(response: &C::Response, out:
     result.inspect_err(warn_once).is_ok()
 }
 
-fn decode_block<C: TypeConfig, K: EntryCodec<C>>(mut value: Bytes) -> io::Result<Block<C::Response>> {
+fn decode_block<C: TypeConfig, K: EntryCodec<C>>(
+    block: u64,
+    mut value: Bytes,
+) -> io::Result<Block<C::Response>> {
     let (last_used, oldest_open) = (LogTime::from_millis(number(&mut value)?), number(&mut value)?);
     let mut slots = Vec::new();
     while !value.is_empty() {
@@ -199,7 +215,7 @@ fn decode_block<C: TypeConfig, K: EntryCodec<C>>(mut value: Bytes) -> io::Result
         };
         slots.push((write, slot));
     }
-    Ok(Block { last_used, oldest_open, slots })
+    Ok(Block { number: block, last_used, oldest_open, slots, batch: 0 })
 }
 
 /// The writes in the intact row of a block, each with its response if that is stored.
@@ -213,7 +229,8 @@ pub(super) fn slots(row: &[u8]) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
 
 /// The intact row of a block, with all its writes, but without the responses to some.
 pub(super) fn without_responses(row: &[u8], is_discarded: impl Fn(u64) -> bool) -> Vec<u8> {
-    let mut value = row[..BLOCK_HEADER_BYTES].to_vec();
+    let mut value = Vec::with_capacity(BLOCK_HEADER_BYTES + 16);
+    value.extend_from_slice(&row[..BLOCK_HEADER_BYTES]);
     for (write, response) in slots(row) {
         value.extend(write.to_le_bytes());
         if let Some(response) = response.filter(|_| !is_discarded(write)) {
@@ -242,6 +259,7 @@ fn number(value: &mut Bytes) -> io::Result<u64> {
     value.try_get_u64_le().map_err(|_| corrupt("it is truncated"))
 }
 
+#[inline]
 fn key((session, block): BlockId) -> [u8; 24] {
     let mut key = [0; 24];
     for (position, number) in key.chunks_exact_mut(8).zip([session.after, session.random, block + 1]) {

@@ -1,5 +1,7 @@
 //! Tests of the session table.
 
+mod model;
+
 use std::collections::BTreeMap;
 
 use super::*;

@@ -104,6 +104,36 @@ fn takes_commands_in_order_up_to_capacity() {
 }
 
 #[test]
+fn only_writes_with_the_same_term_and_no_session_share_a_batch() {
+    let queue = queue(100);
+    let in_term = |command, term| queue.push_in_term(command, term, BYTES).unwrap();
+    let batch = |command, condition, write| {
+        let mut commands = Commands::default().only_if(condition);
+        commands.push(command, write);
+        queue.push_many(commands, BYTES, EnqueueMode::Batch).unwrap()
+    };
+    let (term, unchanged) = (Condition::Term(2), Condition::NothingAfter(7));
+    let _handles = [
+        in_term(1, 1),
+        in_term(2, 2),
+        in_term(3, 2),
+        batch(4, term, None),
+        batch(5, term, Some(SessionWrite::default())),
+        in_term(6, 2),
+        push(&queue, 7),
+        batch(8, unchanged, None),
+        batch(9, unchanged, None),
+    ];
+    let taken: Vec<_> = std::iter::from_fn(|| queue.take(100, u64::MAX, || Limit::NONE)).collect();
+    let commands: Vec<Vec<_>> = taken.iter().map(|it| it.commands.iter().copied().collect()).collect();
+    assert_eq!(commands, [&[1][..], &[2, 3, 4], &[5], &[6], &[7], &[8], &[9]]);
+    assert_eq!(taken[1].commands.condition(), Some(term));
+    // This write gets a buffer that the merge has emptied.
+    let _handle = push(&queue, 10);
+    assert_eq!(queue.take(100, u64::MAX, || Limit::NONE).unwrap().commands.condition(), None);
+}
+
+#[test]
 fn oversized_batch_is_taken_alone() {
     let queue = queue(2);
     let mut small = push(&queue, 0);
