@@ -1,5 +1,6 @@
 //! `EntryCodec`: how an application's types become bytes, on disk and on the wire.
 
+pub(crate) mod byte_form;
 #[cfg(any(feature = "msgpack", feature = "postcard"))]
 mod depth;
 #[cfg(any(feature = "msgpack", feature = "postcard"))]

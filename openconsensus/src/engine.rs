@@ -6,46 +6,35 @@
 //! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, as with etcd/raft or
 //! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
 
-mod awaited_transfer;
-mod catch_up;
-mod clock;
-mod compaction;
-mod condition;
 pub mod driving;
 mod effects;
 pub mod etcd;
+mod features;
 pub(crate) mod fingerprint;
 mod input;
 mod metrics;
-mod pace;
-mod policy;
-mod policy_steps;
 mod protocol;
-mod quiesce;
-mod quiesce_steps;
-mod schemas;
-mod sizes;
 mod timer;
 
 use std::time::Duration;
 
 pub use effects::{Apply, Effects, LogRead, LogReadId, LogWrite, Reply, SnapshotEffect, SnapshotId, WriteId};
+pub use features::quiesce::host_heartbeats::{HostHeartbeats, Silent, Tick};
 pub(crate) use fingerprint::{Fingerprint, Fingerprinted};
 pub use input::{Input, RequestId};
 pub use protocol::log::recovered::Recovered;
 pub use protocol::{Engine, WriteHold};
-pub use quiesce::host_heartbeats::{HostHeartbeats, Silent, Tick};
 
 pub use crate::config::ValidConfig;
 
-pub(crate) use catch_up::patience as catch_up_patience;
-pub(crate) use compaction::Held;
+pub(crate) use features::catch_up::patience as catch_up_patience;
+pub(crate) use features::compaction::Held;
+pub(crate) use features::policy::{Period, Store};
+pub(crate) use features::schemas::{Verdict, rules as schema_rules};
 use fingerprint::fingerprint;
-pub(crate) use policy::{Period, Store};
 pub(crate) use protocol::CatchUpBytes;
 use protocol::collect::{Dirty, Outbox};
 use protocol::{LeaderContact, Role};
-pub(crate) use schemas::Verdict;
 pub(crate) use timer::Rng;
 
 #[inline]

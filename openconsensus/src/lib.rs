@@ -72,24 +72,18 @@ mod driver;
 pub mod engine;
 mod entries;
 mod error;
-#[cfg(feature = "metrics")]
-pub mod export;
 pub mod guide;
-mod health;
 mod host;
-mod load;
 mod message;
 pub mod monitoring;
 mod network;
 mod raft;
 mod runtime;
-mod schema_rules;
 mod session;
 mod storage;
 mod sync;
 #[cfg(test)]
 mod testing;
-mod transport;
 mod types;
 #[doc(hidden)]
 pub mod unstable;
@@ -98,6 +92,7 @@ pub mod wire;
 pub use anyerror::AnyError;
 #[cfg(feature = "postcard")]
 pub use codec::PostcardCodec;
+pub use codec::byte_form::ByteForm;
 pub use codec::{CommandGuard, EntryCodec};
 #[cfg(feature = "msgpack")]
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
@@ -112,12 +107,18 @@ pub use error::{
     LeaderHint, OpenError, PurgeError, ReadError, RepairError, SnapshotError, StartError, TransferError,
     WaitError, WriteError,
 };
-pub use health::{Health, HealthFault};
 pub use host::{DeploymentMismatch, GroupChanges, Groups, Host, HostOptions, PeerHost};
 pub use message::rules::APPLICATION_DATA_BYTES_MAX;
 pub use message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
+#[cfg(feature = "metrics")]
+#[doc(inline)]
+pub use monitoring::export;
+pub use monitoring::health::{Health, HealthFault};
 pub use monitoring::leadership::LeadershipEvent;
 pub use monitoring::metrics::{RaftMetrics, RoleName, Standing};
+pub use network::byte_network::{ByteNetwork, ByteTransport};
+pub use network::receiver::Receiver;
+pub use network::request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
 pub use network::{NetworkError, RaftNetwork};
 pub use raft::{Freshness, LeadershipWatch, MetricsWatch, Raft, Session, Wait, WeakRaft};
 #[cfg(feature = "smol")]
@@ -136,13 +137,9 @@ pub use storage::witness::{OrWitness, Witness, WitnessStorage};
 pub use storage::{
     AppliedState, ApplyBatch, FreeSpace, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine, Snapshot,
 };
-pub use transport::byte_network::{ByteNetwork, ByteTransport};
-pub use transport::receiver::Receiver;
-pub use transport::request_network::{RequestNetwork, RequestNetworkLimits, RequestTransport};
 pub use types::compare::{Comparison, NoDigest, StateDigest};
 pub use types::{
     ClusterId, CodecError, Commands, Condition, DeploymentId, Entry, GroupId, HardState, Index, LogId,
     LogTime, Membership, MembershipAt, MembershipChange, Payload, Schema, SchemaMismatch, SessionId,
     SessionWrite, Stamp, StoreId, Term, TypeConfig, ZoneLoss, check_zone_name,
 };
-pub use wire::byte_form::ByteForm;

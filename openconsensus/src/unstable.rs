@@ -11,19 +11,19 @@ use crate::types::{LogId, MembershipChange, TypeConfig};
 #[cfg(feature = "metrics")]
 use crate::{Health, RaftMetrics, export::MetricsExporter, export::Sample};
 
+pub use crate::codec::byte_form::batch::{BatchReader, BatchWriter, RawMessage};
 pub use crate::codec::form::OLD_PEER;
 pub use crate::config::UnstableSettings;
 pub use crate::driver::Detector;
 pub use crate::engine::fingerprint::{Fingerprint, Fingerprinted};
 pub use crate::error::panic_message;
 pub use crate::monitoring::retype::Retype;
-pub use crate::transport::fair_queue::FairQueue;
+pub use crate::network::fair_queue::FairQueue;
 pub use crate::types::MembershipFields;
-pub use crate::wire::byte_form::batch::{BatchReader, BatchWriter, RawMessage};
 
 /// The rules of load control, which the client of a service shares with a node.
 pub mod load {
-    pub use crate::load::{Calls, HORIZON, Overload, RESOLUTION, Rate, Usage};
+    pub use crate::driver::load_control::{Calls, HORIZON, Overload, RESOLUTION, Rate, Usage};
 }
 
 /// Reports whether clients cannot reach this node at its address in the membership. While a full voter is silent, such a

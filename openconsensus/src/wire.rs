@@ -18,8 +18,6 @@
 //! Some metrics and errors do not survive a round trip. `ConfigError`, and the errors that can contain one, are only `Serialize`. A `Histogram`
 //! keeps its count, sum, maximum and four quantiles, and `RaftMetrics` omits `fatal`.
 
-pub(crate) mod byte_form;
-
 pub use crate::entries::EncodedEntries;
 pub use crate::message::{
     AppendResult, Body, Compare, DigestStatus, HealthReport, HostMessage, InstallSnapshot,

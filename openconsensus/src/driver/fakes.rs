@@ -15,7 +15,7 @@ use futures::{FutureExt, StreamExt};
 
 use crate::codec::CommandGuard;
 use crate::config::Config;
-use crate::driver::state::shared::{Resources, Shared};
+use crate::driver::shared::{Resources, Shared};
 use crate::entries::Entries;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, Message, SnapshotMeta};
 use crate::monitoring::metrics::{Counters, RaftMetrics, RoleName};

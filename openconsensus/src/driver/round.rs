@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::driver::state::event::Event;
-use crate::driver::state::panic_streak::PanicStreak;
-use crate::driver::state::task::guarded;
+use crate::driver::shared::event::Event;
+use crate::driver::shared::panic_streak::PanicStreak;
+use crate::driver::shared::task::guarded;
 use crate::driver::stores::offload::Yields;
 use crate::engine::Effects;
 use crate::error::Fatal;

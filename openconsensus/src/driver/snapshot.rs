@@ -13,9 +13,9 @@ use futures::channel::oneshot;
 use futures::{FutureExt, select_biased, stream};
 use tracing::Instrument;
 
-use crate::driver::state::event::Event;
-use crate::driver::state::shared::Shared;
-use crate::driver::state::throttle::Priority;
+use crate::driver::shared::Shared;
+use crate::driver::shared::event::Event;
+use crate::driver::shared::throttle::Priority;
 use crate::engine::{Input, SnapshotId};
 use crate::error::Fatal;
 use crate::message::{InstallSnapshot, InstallSnapshotResponse, SnapshotPart};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::state::published::Published;
-use super::state::task::spawn_boxed;
+use super::shared::published::Published;
+use super::shared::task::spawn_boxed;
 use crate::config::ValidConfig;
 use crate::engine::{Engine, Input, Recovered};
 use crate::error::StartError;
@@ -24,10 +24,10 @@ use super::hosting::host_context::HostContext;
 use super::recovery::recover::{corruption, load, recover, state_machine_error};
 use super::recovery::{log_sizes, lost_ids};
 use super::replica::Replica;
+use super::shared::log_hold::LogHold;
+use super::shared::missed_calls::MissedCalls;
+use super::shared::{Budgets, Shared};
 use super::snapshot::first_flush::FirstFlush;
-use super::state::log_hold::LogHold;
-use super::state::missed_calls::MissedCalls;
-use super::state::shared::{Budgets, Shared};
 use super::stores::applier::Applier;
 use super::stores::catch_up::catch_up;
 use super::stores::log::LogWriter;

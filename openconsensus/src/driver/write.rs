@@ -4,6 +4,7 @@ pub(super) mod admission;
 pub(super) mod applying;
 mod call_cost;
 mod load;
+pub(crate) mod load_control;
 pub(super) mod pending;
 pub(super) mod queue;
 pub(super) mod responders;

@@ -40,12 +40,12 @@ use crate::message::{Body, Message, VoteKind};
 use crate::monitoring::metrics::{Counters, RejectedSender};
 use crate::types::{ClusterId, HardState, Index, LogId, Membership, StoreId, Term, TypeConfig};
 
-use super::awaited_transfer::AwaitedTransfer;
-use super::clock::LogClock;
-use super::compaction::Compaction;
-use super::policy::Policy;
-use super::quiesce::Quiescence;
-use super::schemas::SchemaGate;
+use super::features::awaited_transfer::AwaitedTransfer;
+use super::features::clock::LogClock;
+use super::features::compaction::Compaction;
+use super::features::policy::Policy;
+use super::features::quiesce::Quiescence;
+use super::features::schemas::SchemaGate;
 use super::timer::{Rng, Timer, Timers};
 use super::{Input, Recovered, Reply, RequestId, WriteId, fingerprint};
 use alone::LoneBootstrap;

@@ -12,7 +12,7 @@ use futures::future::select;
 use futures::{FutureExt, StreamExt, stream};
 
 use crate::error::{ChangeMembershipError, JoinError, ReadError};
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::monitoring::metrics::{RaftMetrics, Standing};
 use crate::raft::Raft;
 use crate::raft::members::replacement;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::driver::FromHost;
 use crate::driver::stalls::Finding;
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::sync::Reasons;
 use crate::types::TypeConfig;
 

@@ -1,6 +1,6 @@
 //! What a node tells its peers of its health and speed.
 
-use crate::health::NodeHealth;
+use crate::monitoring::health::NodeHealth;
 use crate::types::Index;
 
 use super::rules::{Check, check_index, require};

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write};
 
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::types::{DeploymentId, GroupId, HostIdentity, Term, TypeConfig, mixed};
 
 use super::rules::{Check, require};

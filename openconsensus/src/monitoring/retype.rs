@@ -3,8 +3,8 @@
 //! The service crate converts them to a configuration of its own, so that its administration is compiled once, and not again in each
 //! application.
 
-use crate::health::Health;
 use crate::message::SnapshotMeta;
+use crate::monitoring::health::Health;
 use crate::monitoring::metrics::{RaftMetrics, RejectedSender};
 use crate::types::{Membership, MembershipAt, MembershipChange, MembershipFields, TypeConfig};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::driver::Awaited;
 use crate::engine::{Input, Reply};
 use crate::error::{ChangeMembershipError, ReadError, WaitError, check_member};
-use crate::health::PeerStatus;
+use crate::monitoring::health::PeerStatus;
 use crate::monitoring::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
 use crate::types::{Index, LogId, Membership, MembershipAt, MembershipChange, TypeConfig, inserted};

@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use crate::driver::{Event, SchemaQuery, Schemas};
+use crate::engine::schema_rules as rules;
 use crate::error::{ChangeMembershipError, Fatal, WriteError};
 use crate::network::NetworkError;
-use crate::schema_rules as rules;
 use crate::sync::clock::reached;
 use crate::types::{MembershipChange, Schema, TypeConfig};
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::driver::EnqueueMode;
 use crate::error::WriteError;
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::session::{NumberedWrite, SessionNumbers};
 use crate::sync::clock::reached;
 use crate::sync::lock;

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
 use crate::driver::{Published, Shared};
-use crate::health::Health;
+use crate::monitoring::health::Health;
 use crate::monitoring::metrics::{Histograms, RaftMetrics};
 use crate::network::NetworkError;
 use crate::runtime::IfThreadSafe;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use crate::driver::state::log_hold::HostHold;
+use crate::driver::shared::log_hold::HostHold;
 use crate::message::{Body, Message, Route};
 use crate::sync::lock;
 use crate::types::{GroupId, Recipient, TypeConfig};

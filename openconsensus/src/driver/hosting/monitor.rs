@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
-use crate::health::HealthFault;
 use crate::message::Message;
 use crate::message::host::HostMessage;
+use crate::monitoring::health::HealthFault;
 use crate::types::{DeploymentId, GroupId, HostIdentity, StoreId, TypeConfig};
 
 pub(super) use peer::HeardAt;

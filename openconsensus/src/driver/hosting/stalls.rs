@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::sync::lock;
 use crate::types::GroupId;
 

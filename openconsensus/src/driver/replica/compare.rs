@@ -12,7 +12,7 @@ use std::time::Instant;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-use crate::driver::state::event::CompareCall;
+use crate::driver::shared::event::CompareCall;
 use crate::driver::stores::digest::Capture;
 use crate::error::CompareError;
 use crate::message::{Body, Compare, DigestStatus, Message};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::health::{Health, HealthFault};
+use crate::monitoring::health::{Health, HealthFault};
 use crate::monitoring::metrics::RaftMetrics;
 use crate::types::TypeConfig;
 

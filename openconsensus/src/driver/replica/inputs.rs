@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
+use crate::driver::shared::event::{Event, FromHost};
 use crate::driver::snapshot::build::never_applied;
-use crate::driver::state::event::{Event, FromHost};
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::machine::Applied;
+use crate::driver::write::load_control::Overload;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
-use crate::health::HealthFault;
-use crate::load::Overload;
 use crate::message::{Body, Message, Quiesce};
+use crate::monitoring::health::HealthFault;
 use crate::monitoring::metrics::record;
 use crate::sync::{Reasons, lock};
 use crate::types::TypeConfig;

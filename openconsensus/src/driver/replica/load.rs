@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crate::driver::stores::log::LogWriter;
+use crate::driver::write::load_control::{Overload, RESOLUTION};
 use crate::driver::write::window::{CommitLatency, Limit, Situation};
 use crate::engine::{Engine, Period, Store};
-use crate::load::{Overload, RESOLUTION};
 use crate::types::TypeConfig;
 
 use super::Replica;

@@ -6,10 +6,10 @@ use tracing::Span;
 use tracing::field::Empty;
 
 use crate::driver::round::Round;
-use crate::driver::state::event::OpenFor;
-use crate::driver::state::published::{Clocks, Published};
+use crate::driver::shared::event::OpenFor;
+use crate::driver::shared::published::{Clocks, Published};
 use crate::engine::Engine;
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::monitoring::metrics::{RaftMetrics, RoleName, Standing};
 use crate::sync::{Interest, lock};
 use crate::types::{LogId, StoreId, Term, TypeConfig};

@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::driver::state::event::{Reader, Request};
+use crate::driver::shared::event::{Reader, Request};
 use crate::driver::write::responders::{Responders, count_commands};
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};

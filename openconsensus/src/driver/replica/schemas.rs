@@ -9,13 +9,13 @@ use futures::future::join_all;
 use futures::{FutureExt, select_biased};
 
 use crate::driver::round::Round;
-use crate::driver::state::event::{Event, SchemaQuery, SchemaReport, Schemas};
-use crate::driver::state::task::supervised;
+use crate::driver::shared::event::{Event, SchemaQuery, SchemaReport, Schemas};
+use crate::driver::shared::task::supervised;
 use crate::engine::Verdict;
+use crate::engine::schema_rules as rules;
 use crate::error::{ChangeMembershipError, JoinError};
 use crate::network::NetworkError;
 use crate::runtime::BoxFuture;
-use crate::schema_rules as rules;
 use crate::sync::clock::reached;
 use crate::types::{Schema, TypeConfig, inserted};
 

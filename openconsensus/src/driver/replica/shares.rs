@@ -9,7 +9,7 @@ use crate::driver::hosting::host_context::{HostContext, HostState};
 use crate::driver::hosting::log_budget::Usage;
 use crate::driver::hosting::turns::{Demand, Limits};
 use crate::engine::{CatchUpBytes, Engine};
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::storage::FreeSpace;
 use crate::sync::lock;
 use crate::types::{GroupId, Index, TypeConfig};

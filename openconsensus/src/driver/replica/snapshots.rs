@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use futures::channel::oneshot;
 
 use crate::driver::round::Round;
+use crate::driver::shared::event::Event;
+use crate::driver::shared::incoming::Incoming;
+use crate::driver::shared::throttle::Priority;
 use crate::driver::snapshot::Transfer;
 use crate::driver::snapshot::source::Source;
-use crate::driver::state::event::Event;
-use crate::driver::state::incoming::Incoming;
-use crate::driver::state::throttle::Priority;
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::log_guard::LogGuard;
 use crate::engine::{Held, Input, SnapshotEffect, SnapshotId};

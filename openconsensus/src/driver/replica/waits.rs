@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::driver::state::event::Call;
+use crate::driver::shared::event::Call;
 use crate::types::TypeConfig;
 
 use super::{Replica, earliest};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use crate::driver::shared::Shared;
+use crate::driver::shared::task::spawn;
 use crate::driver::snapshot::{self, Transfer};
-use crate::driver::state::shared::Shared;
-use crate::driver::state::task::spawn;
 use crate::message::Message;
 use crate::network::panics::{Contained, contain};
 use crate::network::{NetworkError, RaftNetwork};

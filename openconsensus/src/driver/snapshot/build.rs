@@ -7,8 +7,8 @@ use anyerror::AnyError;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::driver::state::event::Event;
-use crate::driver::state::shared::Shared;
+use crate::driver::shared::Shared;
+use crate::driver::shared::event::Event;
 use crate::engine::{Input, SnapshotId};
 use crate::error::Fatal;
 use crate::message::SnapshotMeta;

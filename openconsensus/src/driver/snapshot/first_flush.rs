@@ -10,8 +10,8 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::driver::state::shared::Shared;
-use crate::driver::state::task::spawn;
+use crate::driver::shared::Shared;
+use crate::driver::shared::task::spawn;
 use crate::error::{Fatal, StartError};
 use crate::runtime::{AsyncRuntime, BoxFuture};
 use crate::storage::AppliedState;

@@ -13,9 +13,9 @@ use futures::StreamExt;
 use futures::stream::{empty, try_unfold};
 
 use crate::config::{PIECE_BYTES_MAX, RESUME_BUFFER_BYTES_MAX};
-use crate::driver::state::integrity::{Checksum, checked};
-use crate::driver::state::shared::Shared;
-use crate::driver::state::task::guarded;
+use crate::driver::shared::Shared;
+use crate::driver::shared::integrity::{Checksum, checked};
+use crate::driver::shared::task::guarded;
 use crate::message::ReceivedSnapshot;
 use crate::runtime::{SnapshotStream, snapshot_stream};
 use crate::sync::clock::reached;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
-use crate::driver::state::event::{Event, OpenFor};
-use crate::driver::state::shared::{Shared, call_engine};
-use crate::driver::state::throttle::{Permit, Priority};
+use crate::driver::shared::event::{Event, OpenFor};
+use crate::driver::shared::throttle::{Permit, Priority};
+use crate::driver::shared::{Shared, call_engine};
 use crate::engine::{Input, Reply, RequestId, SnapshotId};
 use crate::message::SnapshotMeta;
 use crate::storage::Snapshot;

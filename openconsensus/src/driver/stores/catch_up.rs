@@ -4,9 +4,9 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use crate::driver::state::event::Event;
-use crate::driver::state::shared::{Shared, call_engine};
-use crate::driver::state::task::supervised;
+use crate::driver::shared::event::Event;
+use crate::driver::shared::task::supervised;
+use crate::driver::shared::{Shared, call_engine};
 use crate::engine::{Input, LogRead, Reply, RequestId};
 use crate::entries::Entries;
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync};

@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyerror::AnyError;
 use futures::channel::oneshot;
 
-use crate::driver::state::task::guarded;
+use crate::driver::shared::task::guarded;
 use crate::engine::{LogWrite, Period, WriteId};
 use crate::entries::Entries;
 use crate::error::Fatal;

@@ -8,8 +8,8 @@ use std::time::Instant;
 use anyerror::AnyError;
 use futures::FutureExt;
 
-use crate::driver::state::event::OpenFor;
-use crate::driver::state::task::poll_guarded;
+use crate::driver::shared::event::OpenFor;
+use crate::driver::shared::task::poll_guarded;
 use crate::entries::Entries;
 use crate::error::Fatal;
 use crate::runtime::{AsyncRuntime, BoxFuture};

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
-use crate::driver::state::task::poll_guarded;
+use crate::driver::shared::task::poll_guarded;
 use crate::error::Fatal;
 use crate::runtime::BoxFuture;
 use crate::sync::lock;

@@ -2,7 +2,7 @@
 
 use super::failures::{lag_until, leader_without_cache};
 use super::*;
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 
 fn fault(node: &Node) -> Option<HealthFault> {
     node.metrics();

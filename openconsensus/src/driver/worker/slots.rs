@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::driver::replica::{Replica, earliest};
 use crate::driver::round::Round;
-use crate::driver::state::shared::Shared;
-use crate::driver::state::task::guarded;
+use crate::driver::shared::Shared;
+use crate::driver::shared::task::guarded;
 use crate::error::Fatal;
 use crate::message::{Body, Message};
 use crate::types::prefetch::{Depth, prefetch};

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::load::HORIZON;
+use crate::driver::write::load_control::HORIZON;
 
 /// Calls that are cut short for a measurement take at most one part in this many of the time.
 const TIME_PER_MEASUREMENT: f64 = 100.0;

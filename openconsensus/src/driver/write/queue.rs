@@ -11,8 +11,8 @@ use std::time::Instant;
 use futures::channel::oneshot;
 
 use crate::config::WRITE_OVERHEAD_BYTES;
+use crate::driver::write::load_control::{Calls, Overload};
 use crate::error::WriteError;
-use crate::load::{Calls, Overload};
 use crate::sync::clock::Clock;
 use crate::sync::{Reasons, Signal, lock};
 use crate::types::{Commands, Condition, LogId, SessionWrite, Term, TypeConfig};

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::driver::write::load_control::{HORIZON, RESOLUTION, Rate};
 use crate::engine::RequestId;
-use crate::load::{HORIZON, RESOLUTION, Rate};
 use crate::types::{Index, Term};
 
 use super::call_cost::CallCost;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Input, RequestId, Role, millis};
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::types::{ClusterId, LogId, TypeConfig};
 
 /// A bootstrap with one node, which waits for the end of the start wait.

@@ -6,12 +6,12 @@
 use std::time::Instant;
 
 use crate::config::ValidConfig;
-use crate::engine::catch_up::{Baseline, CatchUp};
-use crate::engine::policy::{Action, NodeView, Policy, PolicySignal, ReceivedReport};
-use crate::engine::quiesce::{self, Quiescence};
+use crate::engine::features::catch_up::{Baseline, CatchUp};
+use crate::engine::features::policy::{Action, NodeView, Policy, PolicySignal, ReceivedReport};
+use crate::engine::features::quiesce::{self, Quiescence};
 use crate::engine::{Dirty, Engine, Input, Role, millis};
-use crate::health::HealthFault;
 use crate::message::{Body, HealthReport, Quiesce};
+use crate::monitoring::health::HealthFault;
 use crate::types::{Index, Payload, TypeConfig};
 
 use super::election::transfer::Origin;

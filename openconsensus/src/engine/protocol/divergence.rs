@@ -1,7 +1,7 @@
 //! What a node does once a replica comparison has shown that its state differs.
 //!
 //! It still votes and acknowledges entries, so Raft's safety argument is unchanged. Its state reaches no client and no peer, and no
-//! snapshot replaces it: it may be the only good one. The [policy](crate::engine::policy) moves leadership away from it.
+//! snapshot replaces it: it may be the only good one. The [policy](crate::engine::features::policy) moves leadership away from it.
 
 use std::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::engine::policy::immediate_successor;
+use crate::engine::features::policy::immediate_successor;
 use crate::engine::{Engine, Input, Reply};
 use crate::message::{Body, Message};
 use crate::types::TypeConfig;

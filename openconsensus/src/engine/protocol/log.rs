@@ -1,6 +1,7 @@
 //! The engine's view of the log: the terms of all entries, the recent entries themselves, and the cursors.
 
 pub(in crate::engine) mod recovered;
+mod sizes;
 pub(in crate::engine) mod tail;
 pub(in crate::engine) mod writes;
 
@@ -8,12 +9,12 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::engine::fingerprint;
-use crate::engine::sizes::Sizes;
 use crate::entries::{Entries, check_order};
 use crate::storage::AppliedState;
 use crate::types::prefetch::{Depth, prefetch};
 use crate::types::{Entry, Index, LogId, Membership, MembershipAt, Payload, StoreId, Term, TypeConfig};
 
+use sizes::Sizes;
 use tail::Tail;
 
 /// The log and its cursors.

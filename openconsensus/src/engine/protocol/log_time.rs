@@ -1,4 +1,4 @@
-//! Connects the [clock](crate::engine::clock) to elections and heartbeats.
+//! Connects the [clock](crate::engine::features::clock) to elections and heartbeats.
 
 use std::time::Instant;
 

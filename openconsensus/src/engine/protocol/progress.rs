@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
-use crate::engine::catch_up::CatchUp;
 use crate::engine::effects::{LogReadId, SnapshotId};
-use crate::engine::pace::Pace;
-use crate::engine::policy::ReceivedReport;
+use crate::engine::features::catch_up::CatchUp;
+use crate::engine::features::pace::Pace;
+use crate::engine::features::policy::ReceivedReport;
 use crate::engine::protocol::leader::Context;
 use crate::engine::protocol::replication::credit::Credit;
 use crate::engine::protocol::snapshot::first::FirstSnapshot;

@@ -1,7 +1,7 @@
 //! The rules that differ for a witness: a node with a log and no state, whose store id [says so](crate::StoreId::is_witness).
 //!
 //! A witness votes and acknowledges like any node, so Raft's safety argument is unchanged. Its log may be the only surviving copy of a
-//! committed entry, so it can also win an election. It then leads only until a full voter has its log. The [policy](crate::engine::policy)
+//! committed entry, so it can also win an election. It then leads only until a full voter has its log. The [policy](crate::engine::features::policy)
 //! decides which one. The rules here say what a witness declines to do.
 
 use std::time::Duration;

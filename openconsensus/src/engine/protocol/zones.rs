@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use crate::engine::condition::View;
+use crate::engine::features::condition::View;
 use crate::engine::{Engine, Reply};
 use crate::message::WriteRejection;
 use crate::types::{Index, Membership, TypeConfig};

@@ -9,9 +9,9 @@ use crate::source::{Source, file, sources};
 const CONFIG: &str = "openconsensus/src/config.rs";
 const HOST: &str = "openconsensus/src/host.rs";
 const MANIFEST: &str = "openconsensus/Cargo.toml";
-const POLICY: &str = "openconsensus/src/engine/policy.rs";
+const POLICY: &str = "openconsensus/src/engine/features/policy.rs";
 const PROTOCOL: &str = "openconsensus/src/engine/protocol.rs";
-const QUIESCE: &str = "openconsensus/src/engine/quiesce.rs";
+const QUIESCE: &str = "openconsensus/src/engine/features/quiesce.rs";
 const REPLICA: &str = "openconsensus/src/driver/replica.rs";
 const TIMER: &str = "openconsensus/src/engine/timer.rs";
 

@@ -105,7 +105,7 @@ fn features_change_the_engine_only_in_the_listed_ways() {
 
 #[test]
 fn only_the_protocol_builds_votes_acknowledgements_and_heartbeats() {
-    let path = "openconsensus/src/engine/quiesce.rs";
+    let path = "openconsensus/src/engine/features/quiesce.rs";
     let vote = "fn f() { send(Body::VoteResponse { kind, campaign, granted: true }) }";
     check(
         features_build_no_evidence,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::engine::Silent;
-use crate::health::HealthFault;
+use crate::monitoring::health::HealthFault;
 use crate::types::{DeploymentId, GroupId, HostIdentity, StoreId, TypeConfig};
 
 use super::digests::Digests;

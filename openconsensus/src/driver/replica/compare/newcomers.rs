@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 
 use crate::driver::replica::Replica;
-use crate::driver::state::event::CompareCall;
+use crate::driver::shared::event::CompareCall;
 use crate::driver::stores::applier::Work;
 use crate::driver::stores::digest::Capture;
 use crate::message::DigestStatus;

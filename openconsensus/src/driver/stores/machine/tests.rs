@@ -13,11 +13,11 @@ use crate::config::{Config, Tuning};
 use crate::driver::fakes::{
     FakeLog, FakeNetwork, FakeRuntime, FakeStateMachine, Fault, SnapshotFault, entries, shared,
 };
+use crate::driver::shared::incoming::Incoming;
+use crate::driver::shared::task::spawn;
+use crate::driver::shared::throttle::Priority;
 use crate::driver::snapshot::Transfer;
 use crate::driver::snapshot::source::Source;
-use crate::driver::state::incoming::Incoming;
-use crate::driver::state::task::spawn;
-use crate::driver::state::throttle::Priority;
 use crate::driver::write::queue::tests::poll_each;
 use crate::driver::write::responders::tests::appended;
 use crate::driver::write::responders::{Responders, ResponseHandle};

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::driver::write::load::Load;
+use crate::driver::write::load_control::{Calls, Overload, Usage};
 use crate::driver::write::window::Limit;
-use crate::load::{Calls, Overload, Usage};
 use crate::sync::lock;
 use crate::types::TypeConfig;
 

@@ -4,20 +4,20 @@
 //! campaigns at once. [`Transfer`] is the leader's state for this.
 //!
 //! The leader's side is here. The other nodes hold their writes after a [`notice`], and the outcome is
-//! [awaited](crate::engine::awaited_transfer).
+//! [awaited](crate::engine::features::awaited_transfer).
 
 mod notice;
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use crate::engine::features::policy::ranked;
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
-use crate::engine::policy::ranked;
 use crate::engine::protocol::leader::{Context, Leader, Requester};
 use crate::engine::{Engine, Reply, RequestId, millis};
 use crate::error::TransferError;
-use crate::health::condition::{Applies, Holds};
 use crate::message::{Body, TransferRejection, TransferStatus};
+use crate::monitoring::health::condition::{Applies, Holds};
 use crate::types::{MembershipChange, TypeConfig};
 
 use notice::Drain;
@@ -41,7 +41,7 @@ pub(in crate::engine) enum Origin<C: TypeConfig> {
     Request(Requester<C>),
     /// The committed membership no longer has it as a voter. It steps down even if the transfer fails.
     Removal,
-    /// Its [policy](crate::engine::policy) has found a better voter.
+    /// Its [policy](crate::engine::features::policy) has found a better voter.
     Policy,
 }
 

@@ -1,4 +1,4 @@
-//! The part of a leader's state that [quiescence](crate::engine::quiesce) may change.
+//! The part of a leader's state that [quiescence](crate::engine::features::quiesce) may change.
 //!
 //! A peer's presence decides what the leader sends it, and whether it counts as alive for check-quorum.
 //! Commits, reads and leases count only the peer's own responses.
@@ -6,9 +6,9 @@
 use std::ops::Deref;
 use std::time::Instant;
 
+use crate::engine::features::quiesce::Checkpoint;
 use crate::engine::protocol::progress::Progress;
 use crate::engine::protocol::progress::quiescence::Presence;
-use crate::engine::quiesce::Checkpoint;
 use crate::types::{Index, TypeConfig};
 
 use super::Leader;

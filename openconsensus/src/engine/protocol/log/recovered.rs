@@ -1,6 +1,6 @@
 //! The stored state from which an engine starts, and its validation.
 
-use crate::engine::sizes::Sizes;
+use crate::engine::protocol::log::sizes::Sizes;
 use crate::entries::Entries;
 use crate::storage::{AppliedState, LogState};
 use crate::types::{HardState, LogId, LogTime, MembershipAt, Payload, TypeConfig};

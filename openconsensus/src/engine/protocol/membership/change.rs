@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::engine::catch_up::FEW_ENTRIES;
+use crate::engine::features::catch_up::FEW_ENTRIES;
 use crate::engine::fingerprint::fingerprint;
 use crate::engine::protocol::leader::Requester;
 use crate::engine::protocol::log::Log;
@@ -10,8 +10,8 @@ use crate::engine::protocol::progress::Progress;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Reply, RequestId, Role, catch_up_patience, millis};
 use crate::error::ChangeMembershipError;
-use crate::health::PeerStatus;
 use crate::message::Body;
+use crate::monitoring::health::PeerStatus;
 use crate::types::{LogId, MembershipChange, TypeConfig};
 
 /// A change that has started, and whose outcome a local client awaits. The change itself is only in the log, so any

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use crate::engine::protocol::membership::Removal;
 use crate::engine::protocol::progress::liveness::WrongStore;
 use crate::engine::{Engine, millis};
-use crate::health::HealthFault;
 use crate::message::{Body, Message};
+use crate::monitoring::health::HealthFault;
 use crate::monitoring::metrics::RejectedSender;
 use crate::types::{ClusterId, LogId, Membership, NodeIdentity, Recipient, TypeConfig};
 

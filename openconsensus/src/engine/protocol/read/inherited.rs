@@ -10,7 +10,7 @@
 //!
 //! If that node has crashed, no other can tell whether it acknowledged its last entries, and reads wait for the zones.
 
-use crate::engine::condition::View;
+use crate::engine::features::condition::View;
 use crate::engine::protocol::leader::{Context, Leader};
 use crate::engine::protocol::log::Log;
 use crate::engine::{Engine, fingerprint, millis};

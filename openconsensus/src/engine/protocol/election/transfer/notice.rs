@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use crate::engine::awaited_transfer::AwaitedTransfer;
+use crate::engine::features::awaited_transfer::AwaitedTransfer;
 use crate::engine::protocol::leader::{Context, Leader};
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Role, fingerprint, millis};
