@@ -9,3 +9,4 @@ pub(super) mod pace;
 pub(super) mod policy;
 pub(super) mod quiesce;
 pub(super) mod schemas;
+pub(super) mod stall_timeout;

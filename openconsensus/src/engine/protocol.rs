@@ -46,6 +46,7 @@ use super::features::compaction::Compaction;
 use super::features::policy::Policy;
 use super::features::quiesce::Quiescence;
 use super::features::schemas::SchemaGate;
+use super::features::stall_timeout::StallTimeout;
 use super::timer::{Rng, Timer, Timers};
 use super::{Input, Recovered, Reply, RequestId, WriteId, fingerprint};
 use alone::LoneBootstrap;
@@ -91,6 +92,7 @@ pub struct Engine<C: TypeConfig> {
     role: Role<C>,
     log: Log<C>,
     writes: Writes<C>,
+    stall_timeout: StallTimeout,
     snapshots: Snapshots<C>,
     /// Local reads that wait for a leader or its response, in order of arrival. A leader's are in [`Leader::reads`].
     reads: Vec<PendingRead>,
@@ -173,9 +175,10 @@ fingerprint! { Engine<C> {
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
+    // The stall timeout only delays a step-down.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in, lone_bootstraps,
-        rations_catch_up, always_forwards
+        rations_catch_up, always_forwards, stall_timeout
 } }
 
 /// Why the driver should queue writes for now.
@@ -244,8 +247,8 @@ impl<C: TypeConfig> Engine<C> {
         let (policy, mut rng) = (Policy::new(now, &log), Rng::new(recovered.seed));
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
-        let promise = Promise::after_start(&config, &recovered, &log, now).map(Box::new);
         let mut engine = Self {
+            promise: Promise::after_start(&config, &recovered, &log, now).map(Box::new),
             config,
             id: recovered.id,
             store: recovered.hard_state.store,
@@ -260,10 +263,10 @@ impl<C: TypeConfig> Engine<C> {
             log,
             clock: LogClock::new(now, recovered.time, recovered.hard_state.forfeited_ms),
             writes: Writes::new(),
+            stall_timeout: StallTimeout::default(),
             snapshots: Snapshots::new(recovered.snapshot, now),
             compaction: Compaction::new(recovered.seed, now),
             reads: Vec::new(),
-            promise,
             final_commit: None,
             policy,
             forwarded: Vec::new(),
@@ -464,7 +467,7 @@ impl<C: TypeConfig> Engine<C> {
 
     fn on_persisted(&mut self, now: Instant, write: WriteId) {
         let was_stalled = self.is_disk_stalled(now);
-        self.writes.time_write(now, &self.config, &self.log, self.term);
+        self.stall_timeout.time_write(now, &self.config, &self.writes, &self.log, self.term);
         let was_saving_vote = self.is_saving_vote();
         let (term, messages) = (self.term, &mut self.effects.messages);
         self.writes.complete(now, write, &mut self.log, |peer, message| {

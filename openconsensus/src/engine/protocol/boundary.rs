@@ -30,6 +30,7 @@ macro_rules! node_view {
             config: &$engine.config,
             log: &$engine.log,
             writes: &$engine.writes,
+            stall_timeout: &$engine.stall_timeout,
             snapshots: &$engine.snapshots,
             is_witness: $engine.is_witness(),
             has_diverged: $engine.has_diverged(),

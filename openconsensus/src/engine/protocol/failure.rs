@@ -11,7 +11,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader would keep
     /// its clients waiting, and a candidate could not win.
     pub(crate) fn is_disk_stalled(&self, now: Instant) -> bool {
-        self.writes.is_stalled(now, &self.config)
+        self.stall_timeout.is_exceeded(now, &self.config, &self.writes)
     }
 
     /// Logs the end of a disk stall. Call it after a write has completed, with the state from before.

@@ -5,6 +5,7 @@ use std::time::Instant;
 use crate::config::ValidConfig;
 use crate::engine::Role;
 use crate::engine::features::condition::View;
+use crate::engine::features::stall_timeout::StallTimeout;
 use crate::engine::protocol::leader::Leader;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::log::writes::Writes;
@@ -21,6 +22,7 @@ pub(in crate::engine) struct NodeView<'a, C: TypeConfig> {
     pub(in crate::engine) config: &'a ValidConfig,
     pub(in crate::engine) log: &'a Log<C>,
     pub(in crate::engine) writes: &'a Writes<C>,
+    pub(in crate::engine) stall_timeout: &'a StallTimeout,
     pub(in crate::engine) snapshots: &'a Snapshots<C>,
     pub(in crate::engine) is_witness: bool,
     pub(in crate::engine) has_diverged: bool,
@@ -81,7 +83,7 @@ impl<'a, C: TypeConfig> NodeView<'a, C> {
     }
 
     pub(super) fn is_disk_stalled(&self) -> bool {
-        self.writes.is_stalled(self.now, self.config)
+        self.stall_timeout.is_exceeded(self.now, self.config, self.writes)
     }
 
     /// Whether this node leads, and a log read for a peer has been in flight for the stall timeout.

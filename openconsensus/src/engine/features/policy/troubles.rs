@@ -82,7 +82,7 @@ impl<C: TypeConfig> Policy<C> {
         match trouble {
             Trouble::CommitLate { .. } => {
                 // The voters' disks may be as slow as its own.
-                let tolerance = tolerance.max(node.writes.stall_timeout(node.config));
+                let tolerance = tolerance.max(node.stall_timeout.current(node.config));
                 // A required zone's stalled disk excuses this leader, but the report takes two more heartbeats.
                 let heartbeats = if 1 < node.log.membership().commit_zones() { 2 } else { 0 };
                 let tolerance = tolerance + millis(heartbeats * node.config.heartbeat_interval_ms());

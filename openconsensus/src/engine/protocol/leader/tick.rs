@@ -24,7 +24,7 @@ impl<C: TypeConfig> Engine<C> {
         let stable = cx.log.stable();
         if leader.peers.iter().any(|(id, peer)| stable < peer.matched() && cx.log.membership().is_voter(*id))
         {
-            self.writes.on_outpaced(now, &self.config);
+            self.stall_timeout.on_outpaced(now, &self.config, &self.writes);
         }
         self.reconsider(now, None);
         if self.as_leader().is_none() {

@@ -1,21 +1,14 @@
 //! Tracks log writes until they are durable, and holds the messages that depend on them.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::config::ValidConfig;
 use crate::engine::effects::{LogWrite, WriteId};
 use crate::engine::protocol::log::Log;
 use crate::engine::{Reply, RequestId, fingerprint};
 use crate::message::{AppendResult, Body, Message};
 use crate::types::prefetch::prefetch_ends;
-use crate::types::{HardState, Index, LogId, Term, TypeConfig};
-
-/// A slow election raises the stall timeout by at most this factor: by default to 320 seconds.
-const STALL_FACTOR_MAX: u32 = 64;
-
-/// After this many stall timeouts without a write, a raised timeout is out of date.
-const RAISE_VALID_TIMEOUTS: u32 = 4;
+use crate::types::{HardState, Index, LogId, TypeConfig};
 
 /// The staged write, the writes in flight, and the messages that wait for them.
 ///
@@ -34,10 +27,6 @@ pub(in crate::engine) struct Writes<C: TypeConfig> {
     /// When the oldest write in flight reached the head of the queue. Time spent waiting for earlier writes does not
     /// count towards a stall.
     busy_since: Option<Instant>,
-    /// Replaces the configured [stall timeout](Self::stall_timeout), if it is longer.
-    raised_timeout: Option<Duration>,
-    /// When it becomes out of date.
-    raised_until: Option<Instant>,
     held: Vec<Held<C>>,
 }
 
@@ -46,8 +35,8 @@ fingerprint! { Writes<C> {
     write: done, hard_state_in;
     past: busy_since;
     parts: in_flight, held;
-    // The other ids are hashed relative to `next`. The timeout only delays a step-down.
-    nothing: next, raised_timeout, raised_until
+    // The other ids are hashed relative to `next`.
+    nothing: next
 } }
 
 /// The parts of the staged write other than entries.
@@ -168,54 +157,10 @@ impl<C: TypeConfig> Writes<C> {
         self.busy_since
     }
 
-    /// Whether that write has exceeded the stall timeout.
+    /// The last index that is durable when that write is.
     #[inline]
-    pub(in crate::engine) fn is_stalled(&self, now: Instant, config: &ValidConfig) -> bool {
-        self.busy_since.is_some_and(|since| since + self.stall_timeout(config) <= now)
-    }
-
-    /// After how long a write counts as stalled.
-    ///
-    /// A stalled node neither leads nor supports a leader, so that faster nodes take over. There may be none, as when
-    /// thousands of groups start on each disk. So a write may take twice as long as those of the latest election did,
-    /// until appends are faster again.
-    #[inline]
-    pub(in crate::engine) fn stall_timeout(&self, config: &ValidConfig) -> Duration {
-        self.raised_timeout.unwrap_or_default().max(config.stall_timeout())
-    }
-
-    /// Adjusts the [stall timeout](Self::stall_timeout) to the oldest write, which is about to complete. An election
-    /// lasts until an entry of the node's `term` is committed.
-    #[inline]
-    pub(in crate::engine::protocol) fn time_write(
-        &mut self,
-        now: Instant,
-        config: &ValidConfig,
-        log: &Log<C>,
-        term: Term,
-    ) {
-        let (Some(since), Some(write)) = (self.busy_since, self.in_flight.front()) else { return };
-        if self.raised_timeout.is_none() && now <= since + config.stall_timeout() / 2 {
-            return;
-        }
-        let (current, wanted) = (self.stall_timeout(config), 2 * now.saturating_duration_since(since));
-        let is_electing = log.log_id_at(log.committed()).is_none_or(|id| id.term < term);
-        // Saving a vote may be much cheaper than an append.
-        let lowest = if log.stable() < write.stable_to { config.stall_timeout() } else { current };
-        let highest = if is_electing { config.stall_timeout() * STALL_FACTOR_MAX } else { current };
-        self.raised_timeout = Some(wanted.max(lowest).min(highest)).filter(|it| config.stall_timeout() < *it);
-        self.raised_until = self.raised_timeout.map(|_| now + config.stall_timeout() * RAISE_VALID_TIMEOUTS);
-    }
-
-    /// Call it while another voter has the entries of a write in flight. An idle node cannot notice that the disks have recovered,
-    /// but a voter that took less than the configured stall timeout shows it.
-    pub(in crate::engine::protocol) fn on_outpaced(&mut self, now: Instant, config: &ValidConfig) {
-        if let Some((until, since)) = self.raised_until.zip(self.busy_since)
-            && until <= since
-            && now < since + config.stall_timeout()
-        {
-            (self.raised_timeout, self.raised_until) = (None, None);
-        }
+    pub(in crate::engine) fn oldest_stable_to(&self) -> Option<Index> {
+        self.in_flight.front().map(|write| write.stable_to)
     }
 
     /// Holds `message` until the write `until` is durable, or returns it if that is already so.
@@ -316,6 +261,8 @@ impl<C: TypeConfig> Writes<C> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::engine::Recovered;
     use crate::testing::{U64, start};

@@ -207,7 +207,7 @@ impl<C: TypeConfig> Engine<C> {
 
     fn respond_to_heartbeat(&mut self, now: Instant, from: C::NodeId, round: u64) {
         if self.log.stable() < self.log.committed() {
-            self.writes.on_outpaced(now, &self.config);
+            self.stall_timeout.on_outpaced(now, &self.config, &self.writes);
         }
         // The report goes first, so that a leader which has the response does not wait for one.
         self.report_health(now, from);
