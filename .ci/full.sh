@@ -7,7 +7,7 @@ readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked min
 # These run last, because they would starve a gate of low priority until it times out.
 readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
-# The size of each randomized run; tests/tests/README.md describes longer ones. A failure prints the command that reproduces it.
+# The size of each randomized run; tests/internal/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
 readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 SURVIVOR_SEEDS=250 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
@@ -22,7 +22,7 @@ readonly EVERY_BREAK=24
 # The release from which the gate `upgrade` starts.
 readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-7e23658}
 # The gates that need speed share one optimized build.
-readonly OPTIMIZED=(--release -p openconsensus-tests -p kv -p shards --test model)
+readonly OPTIMIZED=(--release -p openconsensus-internal-tests -p kv -p shards --test model)
 
 # Tests that need the CPU to themselves, because a starved leader would step down.
 readonly ALONE=(
@@ -299,7 +299,7 @@ gate_single_threaded() { # A node runs on one thread with stores that are neithe
   step cargo test -p openconsensus --features single-threaded,smol,tokio
   step cargo check -p openconsensus-memstore --features single-threaded
   step cargo check -p openconsensus-tests --lib --features openconsensus/single-threaded
-  step cargo run -p openconsensus-tests --features single-threaded --bin check_runtimes
+  step cargo run -p openconsensus-internal-tests --features single-threaded --bin check_runtimes
   # With gRPC, the build fails with one error, which names the feature.
   local errors
   errors=$(cargo check -p openconsensus-network-grpc --features openconsensus/single-threaded 2>&1) && return 1

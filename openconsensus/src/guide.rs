@@ -8,7 +8,7 @@
 
 /// Declares one module per chapter, from the copy whose links `build.rs` has rewritten.
 ///
-/// The chapters' examples need the companion crates, on which this crate cannot depend. `openconsensus-tests` therefore
+/// The chapters' examples need the companion crates, on which this crate cannot depend. `openconsensus-internal-tests` therefore
 /// tests them, and they are omitted from this crate's doc tests.
 macro_rules! chapters {
     ($($chapter:ident)*) => {$(

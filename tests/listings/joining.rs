@@ -1,4 +1,4 @@
-//! A new node joins through any member. `tests/tests/cluster/joining.rs` runs this under faults.
+//! A new node joins through any member. `tests/internal/tests/cluster/joining.rs` runs this under faults.
 
 use std::io;
 use std::time::Duration;

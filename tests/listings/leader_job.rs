@@ -1,4 +1,4 @@
-//! A write of a leader's own job, without a session. `tests/tests/driver/leader_jobs.rs` runs it under overload and a failover.
+//! A write of a leader's own job, without a session. `tests/internal/tests/driver/leader_jobs.rs` runs it under overload and a failover.
 
 use openconsensus::{Condition, Raft, RoleName, Term, TypeConfig, WriteError};
 

@@ -19,25 +19,18 @@
     allow(dead_code, unused_imports, reason = "only the simulators use some faults")
 )]
 
-// The hidden modules test the library itself. What they have released keeps working, and what they add may
-// change.
 mod any_runtime;
 mod client;
 mod cluster;
 pub mod conformance;
 pub mod directory;
 pub mod disk;
-#[cfg(feature = "simulators")]
-#[doc(hidden)]
-pub mod engines;
 mod eventually;
 pub mod everywhere;
 mod faulty_log;
 mod faulty_state_machine;
 #[cfg(feature = "simulators")]
 mod feature_pairs;
-#[cfg(doctest)]
-mod guide;
 pub mod linearizability;
 mod load;
 #[cfg(feature = "simulators")]
@@ -47,18 +40,11 @@ pub mod panics;
 mod ports;
 mod register;
 mod runtime;
-#[cfg(feature = "simulators")]
-#[doc(hidden)]
-pub mod scenario;
 mod scoped;
 #[cfg(feature = "simulators")]
 pub mod sim_runtime;
-#[cfg(feature = "simulators")]
-#[doc(hidden)]
-pub mod simulation;
-#[doc(hidden)]
-pub mod snapshot_isolation;
 mod store_faults;
+// `sim_runtime` shares it with the library's own simulators. Like every hidden item, it may change in any release.
 #[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod verdict;

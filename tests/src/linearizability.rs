@@ -37,7 +37,8 @@ mod model;
 mod search;
 mod shrink;
 
-pub(crate) use chart::span;
+#[doc(hidden)]
+pub use chart::span;
 pub use check::{Limits, Report, Undecided, Violation, check};
 pub use history::{Call, Counts, History, Moment, Operation, OperationId, Outcome, Recorder};
 pub use kv::{KvAction, KvModel, KvRequest, KvResponse};

@@ -5,8 +5,7 @@ mod recovery;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-pub use recovery::Delay;
-pub(crate) use recovery::{FaultCount, Recovery};
+pub use recovery::{Delay, FaultCount, Recovery};
 
 /// Up to this many seeds are a sample, in which no run may be late.
 const SAMPLE_SEEDS_MAX: u64 = 50;
@@ -33,9 +32,9 @@ impl From<Verdict> for ExitCode {
 /// The results of many runs, by seed.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    pub(crate) runs: u64,
-    pub(crate) failures: BTreeMap<u64, String>,
-    pub(crate) delays: BTreeMap<u64, Delay>,
+    pub runs: u64,
+    pub failures: BTreeMap<u64, String>,
+    pub delays: BTreeMap<u64, Delay>,
 }
 
 impl Tally {

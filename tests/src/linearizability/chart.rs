@@ -92,7 +92,7 @@ fn is_unknown<O, R>(operation: &Operation<O, R>) -> bool {
 }
 
 /// When an operation was called and when it ended.
-pub(crate) fn span<O, R>(operation: &Operation<O, R>) -> String {
+pub fn span<O, R>(operation: &Operation<O, R>) -> String {
     let ms = |ns: u64| format!("{}.{:03}", ns / 1_000_000, ns / 1_000 % 1_000);
     let called = ms(operation.called.at_ns);
     match operation.ended {

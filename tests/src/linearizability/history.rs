@@ -255,7 +255,8 @@ impl<O, R> Recorder<O, R> {
 
 impl<O, R> Call<O, R> {
     /// Modifies the recorded request, for operations that are not fully known at their call.
-    pub(crate) fn amend(&self, change: impl FnOnce(&mut O)) {
+    #[doc(hidden)]
+    pub fn amend(&self, change: impl FnOnce(&mut O)) {
         change(&mut self.recorder.lock().operations[self.id.0].request);
     }
 

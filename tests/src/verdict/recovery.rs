@@ -29,33 +29,33 @@ impl Delay {
     }
 
     /// The first of `delays` that is late, or else the first.
-    pub(crate) fn worst(delays: [Option<Self>; 2]) -> Option<Self> {
+    pub fn worst(delays: [Option<Self>; 2]) -> Option<Self> {
         delays.into_iter().flatten().min_by_key(|delay| !delay.is_late)
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum FaultCount {
+pub enum FaultCount {
     #[default]
     One,
     Several,
 }
 
 #[derive(Debug)]
-pub(crate) struct Recovery {
+pub struct Recovery {
     bound: Duration,
     /// The times of the first and the latest miss.
     misses: Option<(Duration, Duration)>,
-    pub(crate) delay: Option<Delay>,
+    pub delay: Option<Delay>,
 }
 
 impl Recovery {
-    pub(crate) fn new(bound: Duration) -> Self {
+    pub fn new(bound: Duration) -> Self {
         Self { bound, misses: None, delay: None }
     }
 
     /// Records that `what` is overdue `now`, under `faults` that began at `onset`. Fails if that is an outage.
-    pub(crate) fn miss(
+    pub fn miss(
         &mut self,
         faults: FaultCount,
         onset: Duration,
@@ -72,12 +72,12 @@ impl Recovery {
         Ok(())
     }
 
-    pub(crate) fn missed_at(&self) -> Option<Duration> {
+    pub fn missed_at(&self) -> Option<Duration> {
         self.misses.map(|(_, latest)| latest)
     }
 
     /// Whether the run must continue, to show that the cluster has recovered.
-    pub(crate) fn is_pending(&self, now: Duration) -> bool {
+    pub fn is_pending(&self, now: Duration) -> bool {
         self.missed_at().is_some_and(|at| now < at + self.bound * RECOVERED_BOUNDS)
     }
 }

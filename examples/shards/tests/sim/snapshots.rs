@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use openconsensus_internal_tests::snapshot_isolation::{Transactions, check};
 use openconsensus_tests::sim_runtime::{Disturbances, Sim, for_seeds};
-use openconsensus_tests::snapshot_isolation::{Transactions, check};
 use shards::client::Error;
 
 use crate::world::{SimClient, World};

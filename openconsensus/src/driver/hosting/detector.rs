@@ -16,7 +16,7 @@ use super::presence::Presence;
 
 const GROUP: GroupId = 0;
 
-/// The monitor of a host with one replica. It exists for `openconsensus-tests`, and is not a stable API.
+/// The monitor of a host with one replica. It exists for the engine simulator, and is not a stable API.
 pub struct Detector<C: TypeConfig> {
     state: Arc<HostState<C>>,
     presence: Presence<C>,

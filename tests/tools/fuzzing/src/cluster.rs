@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use openconsensus::engine::Input;
 use openconsensus::{Config, HardState, MembershipChange, SnapshotPolicy, StoreId, Tuning};
-use openconsensus_tests::engines::{Cluster, Disk, Letter, Test, nodes};
+use openconsensus_internal_tests::engines::{Cluster, Disk, Letter, Test, nodes};
 
 use crate::bytes_in::BytesIn;
 

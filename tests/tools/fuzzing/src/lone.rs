@@ -15,7 +15,7 @@ use openconsensus::{
     LogTime, Membership, MembershipAt, MembershipChange, Message, Payload, RoleName, SnapshotMeta,
     SnapshotPolicy, StoreId, Term, Tuning,
 };
-use openconsensus_tests::engines::{Disk, Test, log_of, nodes};
+use openconsensus_internal_tests::engines::{Disk, Test, log_of, nodes};
 
 use crate::bytes_in::BytesIn;
 use openconsensus_tests::panics::{self, Caught};

@@ -78,7 +78,7 @@ impl fmt::Display for Layer {
 impl Layer {
     /// The tests of this layer. The part most likely to catch a mutant comes first.
     fn parts(self) -> &'static [Part] {
-        const TESTS: &str = "openconsensus-tests";
+        const TESTS: &str = "openconsensus-internal-tests";
         match self {
             Self::Unit => &[("openconsensus", "--lib", "")],
             Self::Paper => &[
@@ -252,7 +252,7 @@ mod tests {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         let mut missing = Vec::new();
         for (file, target, parent) in [
-            ("tests/tests/engine/main.rs", "--test=engine", ""),
+            ("tests/internal/tests/engine/main.rs", "--test=engine", ""),
             ("service/tests/it/discovery.rs", "--test=it", "discovery::"),
         ] {
             let source = std::fs::read_to_string(workspace.join(file)).unwrap();
