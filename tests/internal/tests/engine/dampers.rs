@@ -98,6 +98,26 @@ fn two_leaders_that_cannot_commit_do_not_keep_choosing_each_other() {
     assert!(matches!(cluster.leader(), Some(1..=3)), "{}", cluster.describe());
 }
 
+/// The late recovery that the book lists. Each of nodes 4 and 5 has the other's entries and reports no fault, so it ranks first.
+#[test]
+fn two_leaders_whose_appends_reach_only_each_other_stop_writes_for_four_stall_timeouts() {
+    let stall = Tuning::default().write_stall_timeout_ms;
+    let mut cluster = Cluster::with_config(5, Config::default());
+    cluster.sends_advisories = true;
+    cluster.elect(4);
+    cluster.run(4 * TIMEOUT);
+    let is_lost = |letter: &Letter| letter.to < 4 && 4 <= letter.from && letter.is_append();
+    cluster.write(4, 7);
+    await_leader(&mut cluster, 5, stall + TIMEOUT, is_lost);
+    await_leader(&mut cluster, 4, stall + TIMEOUT, is_lost);
+    // Node 4 backs off, and then tries the next successor in rank.
+    cluster.run_but(2 * stall + TIMEOUT, is_lost);
+    let Some(leader @ 1..=3) = cluster.leader() else { panic!("{}", cluster.describe()) };
+    cluster.write(leader, 8);
+    cluster.run_but(TIMEOUT, is_lost);
+    assert_eq!(cluster.commands(leader), [8], "{}", cluster.describe());
+}
+
 #[test]
 fn witness_returns_leadership_to_a_former_leader_if_no_other_voter_catches_up() {
     let mut cluster = layout("abC", 0);
