@@ -22,7 +22,7 @@
 //! | `promise.rs`, `calls.rs`, `limits.rs` | faults that never heal do not stop a healthy quorum, leave a call without a response, or exhaust a disk or memory | after the calm phase |
 //!
 //! A run that misses a deadline continues. If it recovers, it has no violation but a [delay](Run::delay), which counts
-//! against a [budget](openconsensus_tests::verdict).
+//! against a budget, which `openconsensus_tests::verdict` sets.
 //!
 //! To run many seeds: `cargo run --release -p openconsensus-internal-tests --bin simulate -- --seeds 1000`.
 
