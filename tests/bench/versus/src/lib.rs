@@ -11,6 +11,7 @@ pub mod openraft_nodes;
 pub mod openraft_store;
 pub mod ours;
 pub mod raft_rs;
+pub mod session_rows;
 
 /// The version of a peer that this was built with.
 ///

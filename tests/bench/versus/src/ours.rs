@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openconsensus::{
-    AnyError, AppliedState, ApplyBatch, BoxFuture, CommandGuard, Config, InstallSnapshot,
-    InstallSnapshotResponse, Message, NetworkError, Observed, Raft, RaftNetwork, RaftStateMachine, RoleName,
-    Sessions, Snapshot, SnapshotMeta, SnapshotStream, StateChange, TokioRuntime, Tuning, TypeConfig,
+    AnyError, AppliedState, ApplyBatch, BoxFuture, CommandGuard, Config, EntryCodec, InstallSnapshot,
+    InstallSnapshotResponse, Message, MessagePackCodec, NetworkError, Observed, Raft, RaftNetwork,
+    RaftStateMachine, RoleName, Session, Sessions, Snapshot, SnapshotMeta, SnapshotStream, StateChange,
+    TokioRuntime, Tuning, TypeConfig,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
 
 use crate::load::{Checksum, Client, Cluster, Payload};
+use crate::session_rows::SessionRows;
 
 /// Commands are bytes, and the response is the number of earlier commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +72,7 @@ pub struct Counter<C: TypeConfig = Types> {
     applied: AppliedState<C>,
     count: Arc<AtomicU64>,
     checksum: Option<Arc<AtomicU64>>,
+    session_rows: Option<SessionRows>,
     snapshot: Option<SnapshotMeta<C>>,
     may_block: bool,
 }
@@ -86,6 +89,12 @@ impl<C: TypeConfig> Counter<C> {
         Self { checksum: Some(sum), ..self }
     }
 
+    /// Sets whether it stores session rows, which it otherwise does not.
+    #[must_use]
+    pub fn has_sessions(self, has_sessions: bool) -> Self {
+        Self { session_rows: has_sessions.then(SessionRows::default), ..self }
+    }
+
     /// Sets [`apply_may_block`](RaftStateMachine::apply_may_block), which is otherwise false.
     #[must_use]
     pub fn may_block(self, may_block: bool) -> Self {
@@ -93,7 +102,10 @@ impl<C: TypeConfig> Counter<C> {
     }
 }
 
-impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for Counter<C> {
+impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for Counter<C>
+where
+    MessagePackCodec: EntryCodec<C>,
+{
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
         Ok(self.applied.clone())
     }
@@ -107,7 +119,11 @@ impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for C
             }
         }
         let before = self.count.fetch_add(commands, Ordering::Relaxed);
-        Ok((before..before + commands).collect())
+        let responses: Vec<u64> = (before..before + commands).collect();
+        if let Some(rows) = &mut self.session_rows {
+            rows.store(&batch, &responses)?;
+        }
+        Ok(responses)
     }
 
     fn apply_may_block(&self) -> bool {
@@ -130,7 +146,7 @@ impl<C: TypeConfig<Command: Checksum, Response = u64>> RaftStateMachine<C> for C
     }
 
     async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
-        Ok(None)
+        self.session_rows.as_ref().map(SessionRows::load).transpose()
     }
 }
 
@@ -141,10 +157,8 @@ pub struct Nodes<const APPLY_TASKS: bool = false, const OBSERVED: bool = false> 
     leader: Raft<Types>,
 }
 
-impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASKS, OBSERVED> {
-    type Client = Raft<Types>;
-
-    async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
+impl<const APPLY_TASKS: bool, const OBSERVED: bool> Nodes<APPLY_TASKS, OBSERVED> {
+    async fn start_with(heartbeat_interval_ms: u64, has_sessions: bool) -> Result<Self, Failure> {
         let config = Config {
             // Long enough that CPU contention causes no election.
             election_timeout_ms: 2000,
@@ -158,7 +172,7 @@ impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASK
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
             let network = Direct { id, nodes: known.clone() };
-            let counter = Counter::<Types>::default().may_block(APPLY_TASKS);
+            let counter = Counter::<Types>::default().may_block(APPLY_TASKS).has_sessions(has_sessions);
             let raft = if OBSERVED {
                 let observed =
                     Observed::new(counter, |change: StateChange<'_, Types>| _ = std::hint::black_box(change));
@@ -174,6 +188,14 @@ impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASK
         let leader = nodes[&nodes[&1].wait(timeout).leader().await?].clone();
         leader.wait(timeout).role(RoleName::Leader).await?;
         Ok(Self { nodes, leader })
+    }
+}
+
+impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASKS, OBSERVED> {
+    type Client = Raft<Types>;
+
+    async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
+        Self::start_with(heartbeat_interval_ms, false).await
     }
 
     fn client(&self) -> Raft<Types> {
@@ -197,5 +219,52 @@ impl Client for Raft<Types> {
     async fn write_many(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
         Self::write_many(self, payloads).await?;
         Ok(())
+    }
+}
+
+/// [`Nodes`] that apply in tasks, and whose clients each write in a session of their own.
+pub struct SessionNodes(Nodes<true>);
+
+impl Cluster for SessionNodes {
+    type Client = SessionClient;
+
+    async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
+        Nodes::start_with(heartbeat_interval_ms, true).await.map(Self)
+    }
+
+    fn client(&self) -> SessionClient {
+        SessionClient::new(self.0.client())
+    }
+
+    async fn stop(self) -> Result<(), Failure> {
+        self.0.stop().await
+    }
+}
+
+/// A session on the leader.
+#[derive(Clone)]
+pub struct SessionClient {
+    leader: Raft<Types>,
+    session: Arc<Session<Types>>,
+}
+
+impl SessionClient {
+    fn new(leader: Raft<Types>) -> Self {
+        Self { session: Arc::new(leader.session()), leader }
+    }
+}
+
+impl Client for SessionClient {
+    fn for_client(&self) -> Self {
+        Self::new(self.leader.clone())
+    }
+
+    async fn write(&self, payload: Payload) -> Result<(), Failure> {
+        self.session.write(&payload).await?;
+        Ok(())
+    }
+
+    async fn write_many(&self, _payloads: Vec<Payload>) -> Result<(), Failure> {
+        Err("a session writes one command per call".into())
     }
 }

@@ -144,7 +144,7 @@ fn own_rpc() -> Vec<Figure> {
         writes("vec", "a plain `Vec<u8>` of 1 KiB, 64 clients"),
         writes("struct", "a struct of 1 KiB, 64 clients"),
         writes("struct", "a struct of 1 KiB, 64 clients").against("control"),
-        writes("msgpack", "the same struct in MessagePack, 64 clients"),
+        writes("msgpack", "the same struct in MessagePack, 64 clients").in_all_modes(),
         writes("large", "commands of 64 KiB, 8 clients"),
         writes("large", "commands of 64 KiB, 8 clients").against("control"),
         figure("large", "cpu_us", "CPU µs per write of 64 KiB, 8 clients (lower is better)").cost(),

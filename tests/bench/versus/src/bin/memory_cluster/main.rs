@@ -62,6 +62,8 @@ enum Contender {
     Openconsensus,
     /// openconsensus without `apply_may_block`
     InlineApply,
+    /// openconsensus with a session for each client, in the cases with one command per call
+    Sessions,
     Openraft,
 }
 
@@ -111,6 +113,10 @@ fn main() -> Result<(), Failure> {
                 let observed = |_| round::round::<ours::Nodes<false, true>>(topology, work, options);
                 contenders.push(("openconsensus, inline apply, observed", Box::new(observed)));
             }
+        }
+        if is_wanted(Contender::Sessions) && work.batch == 1 {
+            let sessions = |_| round::round::<ours::SessionNodes>(topology, work, options);
+            contenders.push(("openconsensus, `Session::write`", Box::new(sessions)));
         }
         if is_wanted(Contender::Openraft) {
             contenders.push(("openraft", Box::new(theirs)));

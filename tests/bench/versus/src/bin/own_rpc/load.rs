@@ -14,6 +14,11 @@ use crate::command::Command;
 
 /// A node, or a connection to one.
 pub(crate) trait Writer: Send + Sync + 'static {
+    /// The writer of one of the concurrent clients.
+    fn for_client(self: Arc<Self>) -> Arc<Self> {
+        self
+    }
+
     /// Writes one command, and waits until the node has applied it.
     fn write(&self, command: Command) -> impl Future<Output = Result<(), Failure>> + Send;
 }
@@ -107,12 +112,12 @@ impl<W: Writer> Clients<W> {
 
     /// Writes at least once.
     async fn write_until(self: Arc<Self>, end: Instant) -> Result<Tally, Failure> {
-        let mut tally = Tally::default();
+        let (writer, mut tally) = (self.writer.clone().for_client(), Tally::default());
         loop {
             let command = Command::random(self.case.shape, self.case.payload_bytes);
             tally.merge(Tally::of(&command));
             let begun = Instant::now();
-            self.writer.write(command).await?;
+            writer.write(command).await?;
             let now = Instant::now();
             self.latencies.lock().unwrap_or_else(PoisonError::into_inner).record(now - begun);
             if end <= now {

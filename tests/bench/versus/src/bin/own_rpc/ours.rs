@@ -1,17 +1,19 @@
 //! A node of openconsensus on `ByteNetwork`, with default settings.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openconsensus::{
     ByteForm, ByteNetwork, ByteTransport, CommandGuard, Config, Entries, EntryCodec, HardState, Index, LogId,
-    LogState, MessagePackCodec, MessagePackOptions, PostcardCodec, Raft, RaftLogStorage, RoleName,
+    LogState, MessagePackCodec, MessagePackOptions, PostcardCodec, Raft, RaftLogStorage, RoleName, Session,
     TokioRuntime, TypeConfig,
 };
 use openconsensus_bench::Failure;
 use openconsensus_memstore::{MemLog, MemLogReader};
 use openconsensus_versus::ours::Counter;
+use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
 use crate::http::Http;
@@ -66,19 +68,28 @@ impl Types for MessagePack {
     type Codec = MessagePackCodec;
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Mode {
+    /// Replaces the default.
+    pub(crate) election_timeout_ms: Option<u64>,
+    /// Each client writes in a session of its own.
+    pub(crate) has_sessions: bool,
+}
+
 pub(crate) struct Ours<C: Types> {
     raft: Raft<C>,
     network: ByteNetwork<C, C::Codec>,
+    session: Option<Session<C>>,
 }
 
 pub(crate) async fn start<C: Types>(
     setup: &Setup,
-    election_timeout_ms: Option<u64>,
+    mode: Mode,
     journal: Option<Journal>,
     applied: &Applied,
 ) -> Result<Ours<C>, Failure> {
     let defaults = Config::default();
-    let election_timeout_ms = election_timeout_ms.unwrap_or(defaults.election_timeout_ms);
+    let election_timeout_ms = mode.election_timeout_ms.unwrap_or(defaults.election_timeout_ms);
     let config = Config { election_timeout_ms, ..defaults };
     let network: ByteNetwork<C, C::Codec> = ByteNetwork::new(
         TokioRuntime,
@@ -91,15 +102,27 @@ pub(crate) async fn start<C: Types>(
     // By default a state machine may block, so it applies in a task, as that of openraft does.
     let counter = Counter::<C>::adding_to(applied.count.clone())
         .with_checksum(applied.checksum.clone())
+        .has_sessions(mode.has_sessions)
         .may_block(true);
     let raft = Raft::<C>::start(setup.id, config, TokioRuntime, network.clone(), log, counter).await?;
     network.attach(&raft);
-    Ok(Ours { raft, network })
+    Ok(Ours { session: mode.has_sessions.then(|| raft.session()), raft, network })
 }
 
 impl<C: Types> Writer for Ours<C> {
+    fn for_client(self: Arc<Self>) -> Arc<Self> {
+        if self.session.is_none() {
+            return self;
+        }
+        let session = Some(self.raft.session());
+        Arc::new(Self { raft: self.raft.clone(), network: self.network.clone(), session })
+    }
+
     async fn write(&self, command: Command) -> Result<(), Failure> {
-        self.raft.write(command).await?;
+        match &self.session {
+            Some(session) => session.write(&command).await?,
+            None => self.raft.write(command).await?,
+        };
         Ok(())
     }
 }
