@@ -2,6 +2,7 @@
 
 use openconsensus_bench::{Failure, Machine, Report, Run, Spread, number};
 
+use crate::calls;
 use crate::figures::{self, Figure};
 
 const UNMEASURED: &str = "No results are stored. Run `tests/bench/run --publish`.";
@@ -14,20 +15,11 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
         "machine" | "headlines" if reports.is_empty() => Ok(UNMEASURED.into()),
         "machine" => Ok(machine(&reports[0].run)),
         "headlines" => headlines(reports),
-        _ if figures.is_empty() => Err(format!("no figures are named {name}").into()),
+        _ if figures.is_empty() && name != "calls" => Err(format!("no figures are named {name}").into()),
         _ => match reports.iter().find(|report| report.benchmark == name) {
             Some(report) => {
-                let tables = figures.chunk_by(|one, next| columns(report, one) == columns(report, next));
-                let tables: Vec<_> = tables
-                    .map(|figures| {
-                        if figures[0].peer.is_some() {
-                            table(report, figures)
-                        } else {
-                            side_by_side(report, figures)
-                        }
-                    })
-                    .collect::<Result<_, _>>()?;
-                let mut text = format!("{}\n{}", tables.join("\n"), provenance(report));
+                let tables = if name == "calls" { calls::table(report)? } else { tables(report, &figures)? };
+                let mut text = format!("{tables}\n{}", provenance(report));
                 if machine(&report.run) != machine(&reports[0].run) {
                     text += &format!("\n{}", machine(&report.run));
                 }
@@ -36,6 +28,14 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
             None => Ok(UNMEASURED.into()),
         },
     }
+}
+
+/// One table for each run of figures with the same columns.
+fn tables(report: &Report, figures: &[Figure]) -> Result<String, Failure> {
+    let runs = figures.chunk_by(|one, next| columns(report, one) == columns(report, next));
+    let tables =
+        runs.map(|run| if run[0].peer.is_some() { table(report, run) } else { side_by_side(report, run) });
+    Ok(tables.collect::<Result<Vec<_>, _>>()?.join("\n"))
 }
 
 /// The first contender against a peer.
@@ -122,7 +122,7 @@ fn side_by_side(report: &Report, figures: &[Figure]) -> Result<String, Failure> 
     Ok(text)
 }
 
-fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
+pub(crate) fn with_range(Spread { median, min, max }: Spread, unit: &str) -> String {
     if min == max {
         return format!("{}{unit}", number(median));
     }
