@@ -76,7 +76,7 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 ///
 /// | call | after it is cancelled | when it is repeated |
 /// | --- | --- | --- |
-/// | `open` | The node starts | It returns the same node. After a `remove`, it creates an empty one |
+/// | `open` | The node starts | It returns the same node. After a `remove`, it fails if the stores [remember that](crate::Groups::was_removed), and otherwise creates an empty node |
 /// | `remove` | The node may be stopped with its stores intact. A deletion that has begun finishes | It waits for the earlier call, and deletes what is left of that node |
 /// | `drain` | Replacements continue | It waits for them, whatever `successor` returns |
 #[doc(alias = "MultiRaft", alias = "Multi-Raft")]

@@ -34,8 +34,6 @@ const ON_LEADER: Nodes = Nodes::Group { calls_follower: false, response_bytes: 0
 const WRITE: Plan =
     Plan { nodes: ON_LEADER, call: Call::Write, clients: 64, warm_up: 3200, operations: 12_800 };
 const SESSIONS: Plan = Plan { call: Call::OwnSession, ..WRITE };
-/// The warm-up fills the session table, so that each new session evicts one.
-const NEW_SESSIONS: Plan = Plan { call: Call::NewSession, warm_up: 105_000, ..WRITE };
 const LARGE_RESPONSES: Plan =
     Plan { nodes: Nodes::Group { calls_follower: false, response_bytes: 1 << 10 }, ..SESSIONS };
 const FORWARDED: Plan = Plan { nodes: Nodes::Group { calls_follower: true, response_bytes: 0 }, ..WRITE };
@@ -50,7 +48,7 @@ pub(crate) const ROWS: &[Row] = &[
     group("shared-session", "one shared session", Plan { call: Call::SharedSession, ..WRITE }),
     group("own-session", "a session for each client", SESSIONS),
     group("large-responses", "the same, with responses of 1 KiB", LARGE_RESPONSES),
-    group("new-session", "a new session for each write", NEW_SESSIONS),
+    group("new-session", "a new session for each write", Plan { call: Call::NewSession, ..WRITE }),
     group("read", "linearizable read", Plan { call: Call::Read, ..WRITE }),
     group("lease-read", "lease read", Plan { call: Call::LeaseRead, ..WRITE }),
     group("local-read", "local read", Plan { call: Call::LocalRead, ..WRITE }),
@@ -78,7 +76,8 @@ const fn group(name: &'static str, call: &'static str, plan: Plan) -> Row {
 
 const fn groups(name: &'static str, call: &'static str, network: Network, is_watched: bool) -> Row {
     let nodes = Nodes::Groups { count: 1000, network, is_watched };
-    let plan = Plan { nodes, call: Call::Write, clients: 384, warm_up: 5000, operations: 5000 };
+    // In virtual time, that spans a whole window of batched applies and metrics.
+    let plan = Plan { nodes, call: Call::Write, clients: 384, warm_up: 12_000, operations: 12_000 };
     Row { name, setup: "1000 groups", call, work: Work::Library(plan) }
 }
 
