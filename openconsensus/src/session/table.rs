@@ -1,11 +1,11 @@
 //! `Sessions`: the replicated table that deduplicates retried writes (Raft thesis, 6.3).
 
 mod blocks;
+mod id_map;
 mod large;
 mod recency;
 mod rows;
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -14,9 +14,10 @@ use std::time::Duration;
 use crate::entries::Entries;
 use crate::error::WriteError;
 use crate::sync::lock;
-use crate::types::{Index, LogTime, Payload, SessionId, SessionWrite, Stamp, TypeConfig, WordHash};
+use crate::types::{Index, LogTime, Payload, SessionId, SessionWrite, Stamp, TypeConfig};
 
 use blocks::{BLOCK_WRITES, BlockId, Session, Slot, block_of};
+use id_map::IdMap;
 use large::LargeResponses;
 use recency::Recency;
 
@@ -50,8 +51,7 @@ pub struct Sessions<C: TypeConfig> {
     pub(crate) avoids_replay: bool,
 }
 
-/// Each node has its own order, on which nothing may depend.
-type SessionMap<R> = HashMap<SessionId, Session<R>, WordHash>;
+type SessionMap<R> = IdMap<SessionId, Session<R>>;
 
 /// A change to the stored session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +114,7 @@ pub(super) const OPEN_WRITES_MAX: usize = 25_000;
 impl<C: TypeConfig> Default for Sessions<C> {
     fn default() -> Self {
         Self {
-            sessions: HashMap::with_hasher(WordHash::random()),
+            sessions: IdMap::default(),
             recency: Recency::default(),
             slots: 0,
             slots_max: Self::ANSWERS_MAX,
@@ -266,8 +266,8 @@ impl<C: TypeConfig> Sessions<C> {
                 None => {}
             }
         }
-        if is_writer_taken {
-            self.recency.list(self.sessions[&writer].last_used, writer);
+        if is_writer_taken && let Some(session) = self.sessions.get(&writer) {
+            self.recency.list(session.last_used, writer);
         }
     }
 
@@ -333,11 +333,8 @@ impl<C: TypeConfig<Response: PartialEq>> PartialEq for Sessions<C> {
 impl<C: TypeConfig> Sessions<C> {
     /// As `==`, with `same` for the responses.
     pub(crate) fn eq_by(&self, other: &Self, same: impl Fn(&C::Response, &C::Response) -> bool) -> bool {
-        let is_in_other =
-            |(id, one): (_, &Session<_>)| other.sessions.get(id).is_some_and(|other| one.eq_by(other, &same));
         (self.expired_below, self.schema_version) == (other.expired_below, other.schema_version)
-            && self.sessions.len() == other.sessions.len()
-            && self.sessions.iter().all(is_in_other)
+            && self.sessions.eq_by(&other.sessions, |one, other| one.eq_by(other, &same))
     }
 }
 

@@ -1,6 +1,6 @@
 //! A fast hash for ids that consist of 64-bit words.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hash::{BuildHasher, Hasher};
 
 /// Builds [`WordHasher`]s. The default has no random seed, so the order of a map is reproducible.
 #[derive(Clone, Copy, Debug, Default)]
@@ -9,9 +9,8 @@ pub(crate) struct WordHash {
 }
 
 impl WordHash {
-    /// For ids that clients choose, who could otherwise make them collide. Nothing may depend on the order of such a map.
-    pub(crate) fn random() -> Self {
-        Self { seed: RandomState::new().hash_one(0) }
+    pub(crate) fn with_seed(seed: u64) -> Self {
+        Self { seed }
     }
 }
 

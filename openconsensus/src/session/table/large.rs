@@ -3,11 +3,12 @@
 //! It discards responses, and never the record of a write. So it cannot change which commands are applied,
 //! and replicas agree on those whatever their releases and codecs.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::{LogTime, SessionWrite, TypeConfig, WordHash};
+use crate::types::{LogTime, SessionWrite, TypeConfig};
 
 use super::blocks::{BlockId, Slot, block_of};
+use super::id_map::IdMap;
 use super::rows::{slots, without_responses};
 use super::{Sessions, Step};
 
@@ -18,10 +19,9 @@ pub(super) const SMALL_BYTES_MAX: usize = 256;
 pub(super) const LARGE_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 32 << 20 };
 
 /// An index of the large responses. It follows from the stored rows, so a restart does not change it.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct LargeResponses {
-    /// Each node has its own order, on which nothing may depend.
-    blocks: HashMap<BlockId, LargeBlock, WordHash>,
+    blocks: IdMap<BlockId, LargeBlock>,
     by_last_use: BTreeSet<(LogTime, BlockId)>,
     bytes: usize,
     /// What the current batch discards, once its rows have been requested.
@@ -36,13 +36,6 @@ struct LargeBlock {
     sizes: Vec<(u64, usize)>,
     /// The block's row without them, as of the latest batch.
     remainder: Vec<u8>,
-}
-
-impl Default for LargeResponses {
-    fn default() -> Self {
-        let blocks = HashMap::with_hasher(WordHash::random());
-        Self { blocks, by_last_use: BTreeSet::new(), bytes: 0, discarded: None }
-    }
 }
 
 impl LargeResponses {

@@ -26,7 +26,7 @@ impl Recency {
     /// Takes the first session off the list, if it is the least recently used one. Otherwise corrects its place.
     pub(super) fn take_first<R>(&mut self, sessions: &SessionMap<R>) -> Option<SessionId> {
         let Reverse((listed, id)) = self.0.pop()?;
-        let last_used = sessions[&id].last_used;
+        let last_used = sessions.get(&id)?.last_used;
         if listed == last_used {
             return Some(id);
         }

@@ -84,20 +84,22 @@ impl<C: TypeConfig> Sessions<C> {
                 }
             }
         }
-        for (id, session) in &mut sessions.sessions {
-            session.blocks.make_contiguous().sort_unstable_by_key(|block| block.number);
-            sessions.recency.list(session.last_used, *id);
-        }
         Ok(sessions)
     }
 
     fn insert(&mut self, id: SessionId, block: Block<C::Response>) {
-        let session = self.sessions.entry(id).or_insert_with(|| Session::new(block.last_used));
+        let session = self.sessions.entry(id).or_insert_with(|| {
+            self.recency.list(block.last_used, id);
+            Session::new(block.last_used)
+        });
         session.last_used = session.last_used.max(block.last_used);
         session.oldest_open = session.oldest_open.max(block.oldest_open);
         session.slots += block.slots.len();
         self.slots += block.slots.len();
-        session.blocks.push_back(block);
+        match session.find(block.number) {
+            Ok(at) => session.blocks[at] = block,
+            Err(at) => session.blocks.insert(at, block),
+        }
     }
 }
 

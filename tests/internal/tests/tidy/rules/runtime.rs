@@ -13,12 +13,14 @@ pub(super) fn is_deterministic(source: &Source, found: &mut Findings) {
     const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "::elapsed", "thread::sleep"];
     const RANDOM: &[&str] =
         &["HashMap", "HashSet", "RandomState", "thread_rng", "rand", "fastrand", "getrandom"];
-    // The tests of codecs and digests must cover hash maps, whose order varies, and draw values from fixed seeds. The map of groups has no seed.
+    // The tests of codecs and digests must cover hash maps, whose order varies, and draw values from fixed seeds. The map of groups has no seed,
+    // and that of sessions does not reveal its order.
     const HASHING: &[&str] = &[
         "codec/tests.rs",
         "codec/tests/plain_bytes.rs",
         "codec/tests/type_changes.rs",
         "serialized/tests.rs",
+        "table/id_map.rs",
         "worker/group_map.rs",
     ];
     if !is_restricted(source) {
