@@ -56,10 +56,10 @@ impl Fixture {
         self.runtime.run();
     }
 
-    /// Writes to each group every 5 ms, for 100 ms. Returns how many changes each watch has seen.
-    fn write_and_follow(&self, watches: &mut [MetricsWatch<U64>]) -> Vec<usize> {
+    /// Writes to each group every 5 ms. Returns how many changes each watch has seen.
+    fn write_and_follow(&self, watches: &mut [MetricsWatch<U64>], writes: usize) -> Vec<usize> {
         let mut changes = vec![0; watches.len()];
-        for _ in 0..20 {
+        for _ in 0..writes {
             for (watch, changes) in watches.iter_mut().zip(&mut changes) {
                 while watch.changed().now_or_never().is_some() {
                     assert_eq!(watch.health().own.fault, None);
@@ -79,7 +79,7 @@ impl Fixture {
 fn a_few_watchers_see_each_interval_while_all_groups_are_busy() {
     let fixture = Fixture::new();
     let mut watches: Vec<_> = fixture.nodes[..20].iter().map(Raft::metrics).collect();
-    let changes = fixture.write_and_follow(&mut watches);
+    let changes = fixture.write_and_follow(&mut watches, 20);
     assert!(changes.iter().all(|changes| 20 <= *changes), "{changes:?}");
 }
 
@@ -87,17 +87,16 @@ fn a_few_watchers_see_each_interval_while_all_groups_are_busy() {
 fn watchers_of_all_groups_share_a_budget_but_delay_no_wait() {
     let fixture = Fixture::new();
     let mut watches: Vec<_> = fixture.nodes.iter().map(Raft::metrics).collect();
-    let changes = fixture.write_and_follow(&mut watches);
+    let changes = fixture.write_and_follow(&mut watches, 20);
     assert!(changes.iter().all(|changes| (3..=8).contains(changes)), "{changes:?}");
-    let last = fixture.runtime.run_until(fixture.nodes[0].read()).unwrap().unwrap();
-    let waits: Vec<_> = fixture.nodes[..100].iter().map(|it| it.wait(Duration::from_secs(1))).collect();
-    let applied = waits.iter().map(|wait| wait.until("applied", |metrics| metrics.applied.index == last));
-    let mut applied = Box::pin(futures::future::try_join_all(applied));
-    let is_applied = fixture.runtime.run_until(applied.as_mut()).or_else(|| {
-        fixture.advance_ms(5);
-        fixture.runtime.run_until(applied.as_mut())
-    });
-    is_applied.expect("a wait takes one interval").unwrap();
+    let last = fixture.runtime.run_until(fixture.nodes[0].read()).unwrap().unwrap() + 20;
+    let wait = fixture.nodes[0].wait(Duration::from_secs(1));
+    let mut applied = Box::pin(wait.until("applied", |metrics| metrics.applied.index == last));
+    for _ in 0..20 {
+        assert!(fixture.runtime.run_until(applied.as_mut()).is_none());
+        fixture.write_and_follow(&mut watches, 1);
+    }
+    fixture.runtime.run_until(applied).expect("a wait takes one interval").unwrap();
     watches.iter().for_each(|watch| drop(watch.latest()));
     fixture.advance_ms(80);
     assert!(watches.iter().all(|watch| watch.latest().applied.index == last));
