@@ -179,16 +179,7 @@ impl<C: TypeConfig> Raft<C> {
     /// Resolves with the reason once the node has stopped, by itself or by a [`shutdown`](Self::shutdown). The future does not keep
     /// the node alive.
     pub fn stopped(&self) -> impl Future<Output = Fatal> + use<C> {
-        let mut watch = self.metrics();
-        async move {
-            let mut metrics = watch.latest();
-            loop {
-                if let Some(fatal) = &metrics.fatal {
-                    return fatal.clone();
-                }
-                metrics = watch.changed().await;
-            }
-        }
+        self.metrics().stopped()
     }
 
     /// Stops the node. Returns once its tasks have ended and its stores and any network of its own are dropped, so the stores can be

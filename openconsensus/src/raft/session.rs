@@ -40,7 +40,8 @@ impl<C: TypeConfig> Raft<C> {
     /// Creates a session for a local client. It costs nothing until its first write.
     ///
     /// A session supports concurrent writes, so a server may share one among its callers. It may also create one for each request,
-    /// which continues one that was just dropped. Remote clients that fail over between nodes use [`write_in_session`](Self::write_in_session).
+    /// which continues the session of a handle that wrote within the last second and was dropped. A write that the
+    /// earlier handle abandoned is still applied at most once. Remote clients that fail over between nodes use [`write_in_session`](Self::write_in_session).
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) {

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 
 use crate::driver::{Published, Shared};
+use crate::error::Fatal;
 use crate::monitoring::health::Health;
 use crate::monitoring::metrics::{Histograms, RaftMetrics};
 use crate::network::NetworkError;
@@ -82,7 +83,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
     /// Waits for metrics that this method has not yet returned, and returns the latest. The first call returns at once.
     ///
     /// Changes of role, term and leader are published at once, others at most every
-    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). On a host where this call follows hundreds of busy groups, the
+    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). On a host where this call or [`export`](crate::guide::names) follows hundreds of busy groups, the
     /// interval grows, by up to 80 ms; [`Raft::wait`](crate::Raft::wait) is not delayed. A stopped node publishes final metrics with
     /// [`fatal`](crate::RaftMetrics::fatal) set; after those, this never resolves.
     pub async fn changed(&mut self) -> Arc<RaftMetrics<C>> {
@@ -92,8 +93,18 @@ impl<C: TypeConfig> MetricsWatch<C> {
 
     /// As [`changed`](Self::changed), without a host's further delay.
     pub(super) async fn changed_promptly(&mut self) -> Arc<RaftMetrics<C>> {
-        self.watch.source.want(Interest::Prompt);
-        self.changed().await
+        let published = poll_fn(|cx| self.watch.poll_with(Interest::Prompt, cx)).await;
+        self.complete(&published)
+    }
+
+    /// A node always publishes its final metrics, so this causes no others.
+    pub(super) async fn stopped(mut self) -> Fatal {
+        loop {
+            let published = poll_fn(|cx| self.watch.poll_with(Interest::None, cx)).await;
+            if let Some(fatal) = &published.metrics.fatal {
+                return fatal.clone();
+            }
+        }
     }
 }
 

@@ -102,8 +102,12 @@ impl<T> Watch<T> {
     }
 
     pub(crate) fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Arc<T>> {
+        self.poll_with(Interest::Steady, cx)
+    }
+
+    pub(crate) fn poll_with(&mut self, interest: Interest, cx: &mut Context<'_>) -> Poll<Arc<T>> {
         if self.replaced.as_mut().is_some_and(|replaced| replaced.poll_unpin(cx).is_pending()) {
-            self.source.want(Interest::Steady);
+            self.source.want(interest);
             return Poll::Pending;
         }
         let mut state = lock(&self.source.state);

@@ -78,9 +78,14 @@ impl Fixture {
 #[test]
 fn a_few_watchers_see_each_interval_while_all_groups_are_busy() {
     let fixture = Fixture::new();
+    let mut supervisors: Vec<_> = fixture.nodes.iter().map(|raft| Box::pin(raft.stopped())).collect();
+    let mut stopped = Box::pin(futures::future::select_all(&mut supervisors));
     let mut watches: Vec<_> = fixture.nodes[..20].iter().map(Raft::metrics).collect();
-    let changes = fixture.write_and_follow(&mut watches, 20);
-    assert!(changes.iter().all(|changes| 20 <= *changes), "{changes:?}");
+    for _ in 0..20 {
+        assert!(fixture.runtime.run_until(stopped.as_mut()).is_none());
+        let changes = fixture.write_and_follow(&mut watches, 1);
+        assert!(changes.iter().all(|changes| 0 < *changes), "{changes:?}");
+    }
 }
 
 #[test]
