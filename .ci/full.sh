@@ -332,9 +332,10 @@ gate_nightly() { # The workspace and the fuzz targets compile on nightly Rust, w
   RUSTUP_AUTO_INSTALL=0 rustc +nightly --version || skip "nightly Rust is not installed"
   export CARGO_TARGET_DIR=$PWD/target/nightly
   # Alone, because another crate could enable a feature that the core lacks.
-  step cargo +nightly doc --locked -p openconsensus --no-deps
-  step cargo +nightly check --locked --workspace
-  step cargo +nightly check --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
+  # The installed nightly may be older than `rust-version`.
+  step cargo +nightly doc --ignore-rust-version --locked -p openconsensus --no-deps
+  step cargo +nightly check --ignore-rust-version --locked --workspace
+  step cargo +nightly check --ignore-rust-version --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
 }
 
 gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dependencies that an application would get.

@@ -63,11 +63,11 @@ need_actionlint() {
   micromamba create -qy -p "$prefix" -c conda-forge actionlint="$version"
 }
 
-# Installs the first release of the workspace's `rust-version` from conda-forge, and selects its Cargo and compiler.
+# Selects a Cargo and a compiler of the workspace's `rust-version`. Unless those in PATH are, it installs them from conda-forge.
 need_oldest_rust() {
   local version prefix
   version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-  [[ $version = *.*.* ]] || version+=.0
+  if rustc --version | grep -F "rustc $version."; then return; fi
   prefix=$TOOLS/rust-$version
   if [ ! -x "$prefix/bin/rustc" ]; then
     # Without dependencies: the system has a C compiler.
@@ -134,6 +134,15 @@ builds_with_clippy() {
   [ "${RUSTC_WORKSPACE_WRAPPER:-}" = "$CLIPPY_RUSTC" ]
 }
 
+# Copies the compiled packages of the profile directory $1 into $2. The compiler replaces its large outputs instead of changing them, so
+# hard links suffice for those.
+copy_build() {
+  local large=(-type f -size +64k '(' -name '*.rlib' -o -name '*.rmeta' -o -executable ')') to
+  to=$(realpath "$2")
+  (cd "$1" && find build ! '(' "${large[@]}" ')' -print0 | tar -c --null --no-recursion --format posix -T - | tar -x -C "$to")
+  (cd "$1" && find build "${large[@]}" -exec cp -al --parents -t "$to" {} +)
+}
+
 # Selects the target directory for `lint`. A build with clippy is copied, so that only the targets that it lacks remain.
 use_clippy_target() {
   if ! builds_with_clippy; then
@@ -144,9 +153,8 @@ use_clippy_target() {
   rm -rf "$to" && mkdir -p "$to"
   (
     flock 9
-    cp -a "$from/.fingerprint" "$from/build" "$to"
-    cp -al "$from/deps" "$from/examples" "$to"
-  ) 9>>"$from/.cargo-lock"
+    copy_build "$from" "$to"
+  ) 9>>"$from/.cargo-build-lock"
   export CARGO_TARGET_DIR=$PWD/target/clippy
 }
 
@@ -168,15 +176,15 @@ sys.exit("".join(sorted(warnings)) or 0)'
 seed_target() {
   local from=target/debug to=$1/debug
   if [ -d "$to" ] || [ ! -d "$from" ]; then return; fi
-  mkdir -p "$to/deps"
+  mkdir -p "$to"
   (
     # Cargo's own lock, because another gate may be building.
     flock 9
-    cp -a "$from/.fingerprint" "$from/build" "$to"
-    cp -a "$from"/deps/lib* "$to/deps"
-  ) 9>>"$from/.cargo-lock"
+    copy_build "$from" "$to"
+  ) 9>>"$from/.cargo-build-lock"
   # Cargo identifies workspace crates by relative path, so it could mistake ours for those of the other tree.
-  rm -rf "$to"/.fingerprint/{openconsensus,cli-common,kv,lease,shards}-*
+  cargo metadata --no-deps --format-version 1 |
+    python3 -c 'import json, sys; print(*(it["name"] for it in json.load(sys.stdin)["packages"]))' | (cd "$to/build" && xargs rm -rf)
 }
 
 # Ends the gate without a result, and says why.

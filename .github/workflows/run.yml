@@ -22,14 +22,15 @@ jobs:
       # A gate that runs alone also builds what it would reuse from earlier gates.
       GATE_SECONDS_MAX: ${{ inputs.gate && 5400 || 1800 }}
       # Pinned, because each release of clippy adds warnings.
-      RUST: 1.95.0
-      # A checkout makes Cargo rebuild the workspace's crates, so the cache omits their programs and largest libraries.
+      RUST: 1.100.1
+      # A checkout makes Cargo rebuild the workspace's crates, so the cache omits the largest of them.
       CACHED: |
         ~/.cargo/registry/cache
-        target/debug/.fingerprint
-        target/debug/build
-        target/debug/deps/lib*
-        !target/debug/deps/libopenconsensus*
+        target/debug/build/*
+        !target/debug/build/openconsensus*
+        !target/debug/build/kv
+        !target/debug/build/lease
+        !target/debug/build/shards
     steps:
       - uses: actions/checkout@v5
         with:

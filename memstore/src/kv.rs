@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn command_encoding_is_stable() {
-        let encoded = |command: &Command| postcard::to_allocvec(command).unwrap();
+        let encoded = |command: &Command| postcard::to_vec(command).unwrap();
         let put = Command::Put { key: "k".into(), value: vec![0, 255] };
         assert_eq!(encoded(&put), [0, 1, b'k', 2, 0, 255]);
         let set = Command::CompareAndSet { key: "k".into(), expected: None, value: Some(vec![7]) };

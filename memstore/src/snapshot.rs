@@ -74,7 +74,7 @@ fn take_frame<T>(items: &mut impl Iterator<Item = T>, bytes_of: impl Fn(&T) -> u
 }
 
 fn encode_frame(frame: &Frame) -> io::Result<Bytes> {
-    let body = postcard::to_stdvec(frame).map_err(io::Error::other)?;
+    let body = postcard::to_vec(frame).map_err(io::Error::other)?;
     let length = u32::try_from(body.len()).map_err(|_| {
         io::Error::new(
             io::ErrorKind::InvalidData,
@@ -162,7 +162,7 @@ impl Decoder {
         }
         postcard::from_bytes(&body)
             .map(Some)
-            .map_err(|error| unsupported(format!("a frame cannot be decoded: {error}")))
+            .map_err(|error| unsupported(format!("a frame cannot be decoded: {error:?}")))
     }
 
     fn on_frame(&mut self, frame: Frame) -> io::Result<()> {

@@ -18,7 +18,7 @@ mod notes;
 #[cfg(feature = "msgpack")]
 mod options;
 #[cfg(feature = "postcard")]
-mod postcard;
+pub(crate) mod postcard;
 #[cfg(feature = "msgpack")]
 mod raw;
 #[cfg(feature = "msgpack")]

@@ -13,6 +13,8 @@ use crate::{Health, RaftMetrics, export::MetricsExporter, export::Sample};
 
 pub use crate::codec::byte_form::batch::{BatchReader, BatchWriter, RawMessage};
 pub use crate::codec::form::OLD_PEER;
+#[cfg(feature = "postcard")]
+pub use crate::codec::postcard::explain as explain_postcard;
 pub use crate::config::UnstableSettings;
 pub use crate::driver::Detector;
 pub use crate::engine::fingerprint::{Fingerprint, Fingerprinted};

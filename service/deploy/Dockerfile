@@ -1,5 +1,5 @@
 # An image of the lease service. Build it from the root of the repository. See service/deploy/README.md.
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile fast -p lease

@@ -217,7 +217,7 @@ impl Load {
     fn claim_request(&self) -> bool {
         let has_time = self.until.is_none_or(|until| Instant::now() < until);
         let take = |left: u64| left.checked_sub(1);
-        has_time && self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        has_time && self.remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -98,7 +98,7 @@ mod tests {
         let sent: ByName = [("apply_slow", 1), ("disk_stalled", 1), ("of_a_later_release", 2)]
             .map(|(name, replica)| (name.into(), [(7, replica)].into()))
             .into();
-        let faults: Faults = postcard::from_bytes(&postcard::to_stdvec(&sent).unwrap()).unwrap();
+        let faults: Faults = postcard::from_bytes(&postcard::to_vec(&sent).unwrap()).unwrap();
         assert_eq!(faults.iter().collect::<Vec<_>>(), [((7, 1), HealthFault::DiskStalled)]);
     }
 

@@ -34,7 +34,10 @@ impl Golden {
             self.bytes(&format!("{name}::{}", debug.split([' ', '(']).next().unwrap()), &bytes);
         }
         let next = postcard::from_bytes::<T>(&[samples.len() as u8]);
-        assert_eq!(next.err(), Some(postcard::Error::SerdeDeCustom), "{name} has a variant without a sample");
+        assert!(
+            matches!(next, Err(postcard::DeserializerError::Custom(_))),
+            "{name} has a variant without a sample"
+        );
     }
 
     /// Takes the lines from the one called `name` on.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use openconsensus::unstable::explain_postcard;
 use openconsensus::{BoxFuture, TokioRuntime};
 use openconsensus_network_grpc::{Dialer, Tls, is_admin};
 use openconsensus_service::unstable::{Guarded, Intake};
@@ -96,20 +97,22 @@ impl Grpc {
         request: impl Serialize,
     ) -> Delivery<V> {
         let postcard =
-            postcard::to_stdvec(&request).map_err(|error| LinkError::Unreachable(error.to_string()))?;
+            postcard::to_vec(&request).map_err(|error| LinkError::Unreachable(error.to_string()))?;
         let mut call = Call::new(Question { postcard: postcard.into() });
         if let Some(deployment) = deployment {
             call.metadata_mut().insert(DEPLOYMENT, to_metadata(deployment));
         }
         let mut host = self.connect(address).await.map_err(LinkError::Unreachable)?;
         let cause = match tokio::time::timeout(timeout, host.ask(call)).await {
-            Ok(Ok(answer)) => match postcard::from_bytes(&answer.into_inner().postcard) {
-                Ok(response) => return Ok(response),
-                Err(error) => {
-                    tracing::warn!(address, %error, "cannot decode a response: use the host's version of shards");
-                    format!("cannot decode the response: {error}")
+            Ok(Ok(answer)) => {
+                match postcard::from_bytes(&answer.into_inner().postcard).map_err(explain_postcard) {
+                    Ok(response) => return Ok(response),
+                    Err(error) => {
+                        tracing::warn!(address, %error, "cannot decode a response: use the host's version of shards");
+                        format!("cannot decode the response: {error}")
+                    }
                 }
-            },
+            }
             Ok(Err(status)) if status.code() == Code::InvalidArgument => return Err(LinkError::Unsupported),
             Ok(Err(status)) => match deployment.zip(from_metadata(status.metadata()).ok().flatten()) {
                 Some((expected, found)) => return Err(LinkError::OtherDeployment { expected, found }),
@@ -222,13 +225,15 @@ impl<L: Logs> Shards for Service<L> {
         // The request counts as pending until its extensions are dropped.
         let (metadata, extensions, Question { postcard }) = call.into_parts();
         let may_administer = !self.restricts_administration || is_admin(&extensions);
-        let undecodable = |error| Status::invalid_argument(format!("cannot decode the request: {error}"));
-        let denied = || postcard::to_stdvec(&Err::<(), _>(access::denial()));
+        let undecodable = |error| {
+            Status::invalid_argument(format!("cannot decode the request: {}", explain_postcard(error)))
+        };
+        let denied = || postcard::to_vec(&Err::<(), _>(access::denial()));
         let response = if let Some(control) = postcard.strip_prefix(&CONTROL) {
             let request: ControlRequest = postcard::from_bytes(control).map_err(undecodable)?;
             if may_administer || access::clients_may_query(&request.0) {
                 let response = Box::pin(self.server.control(from_metadata(&metadata)?, request)).await;
-                postcard::to_stdvec(&response.map_err(|error| rejection(&error))?)
+                postcard::to_vec(&response.map_err(|error| rejection(&error))?)
             } else {
                 denied()
             }
@@ -236,7 +241,7 @@ impl<L: Logs> Shards for Service<L> {
             check_deployment(&self.server, &metadata)?;
             let request = postcard::from_bytes(&postcard).map_err(undecodable)?;
             if may_administer || access::clients_may_send(&request) {
-                postcard::to_stdvec(&self.server.answer(request).await)
+                postcard::to_vec(&self.server.answer(request).await)
             } else {
                 denied()
             }

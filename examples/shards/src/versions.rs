@@ -131,11 +131,14 @@ pub(crate) fn io_error(error: StorageError) -> io::Error {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(value).map_err(io::Error::other)
+    postcard::to_vec(value).map_err(io::Error::other)
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> io::Result<T> {
-    match postcard::take_from_bytes(bytes).map_err(undecodable)? {
+    match postcard::take_from_bytes(bytes)
+        .map_err(openconsensus::unstable::explain_postcard)
+        .map_err(undecodable)?
+    {
         (value, []) => Ok(value),
         // Writing the value back would drop them.
         _ => Err(undecodable("it has unknown fields")),

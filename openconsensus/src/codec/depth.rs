@@ -288,8 +288,8 @@ mod tests {
         Pair(Box<Self>, BTreeMap<String, Self>),
     }
 
-    fn decoded(bytes: &[u8], levels: u32) -> postcard::Result<Tree> {
-        deserialize(&mut postcard::Deserializer::from_bytes(bytes), levels, None)
+    fn decoded(bytes: &[u8], levels: u32) -> Option<Tree> {
+        deserialize(&mut postcard::Deserializer::from_bytes(bytes), levels, None).ok()
     }
 
     #[test]
@@ -300,16 +300,16 @@ mod tests {
             Tree::One { inner: Some(Box::new(Tree::Leaf)) },
             Tree::Pair(Box::new(Tree::Many(Vec::new())), leaves("x")),
         ]);
-        let bytes = postcard::to_stdvec(&tree).unwrap();
-        assert_eq!(decoded(&bytes, 10), Ok(tree));
-        assert!(decoded(&bytes, 2).is_err());
+        let bytes = postcard::to_vec(&tree).unwrap();
+        assert_eq!(decoded(&bytes, 10), Some(tree));
+        assert!(decoded(&bytes, 2).is_none());
     }
 
     #[test]
     fn input_that_would_overflow_the_stack_is_rejected() {
         // Endlessly nested batches.
         for step in [&[1, 1][..], &[2, 1], &[3]] {
-            assert!(decoded(&step.repeat(5_000_000), LEVELS_MAX).is_err());
+            assert!(decoded(&step.repeat(5_000_000), LEVELS_MAX).is_none());
         }
     }
 }

@@ -555,7 +555,7 @@ mod tests {
             let mut bytes = Vec::new();
             put_varint(number, &mut bytes);
             #[cfg(feature = "postcard")]
-            assert_eq!(bytes, postcard::to_stdvec(&number).unwrap());
+            assert_eq!(bytes, postcard::to_vec(&number).unwrap());
             assert_eq!(take(&bytes), Some(number));
             assert_eq!(take(&bytes), u64::try_from(number).ok());
             assert_eq!(take(&bytes), u32::try_from(number).ok());

@@ -1,6 +1,9 @@
 //! `PostcardCodec`: the compact positional codec.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use postcard::{DecodeError, DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -28,7 +31,12 @@ impl PostcardCodec {
         postcard::serialize_with_flavor(&value, Appended(out)).map_err(|error| {
             // Partial output must not become part of the next value.
             out.truncate(start);
-            explain(error)
+            CodecError::new(match error {
+                SerializerError::SeqLengthUnknown => {
+                    "a map or sequence has no known length, as with `flatten`; MessagePackCodec supports that"
+                }
+                _ => "the value's `Serialize` failed, as it does for a skipped variant, or it is nested too deep",
+            })
         })
     }
 
@@ -40,7 +48,7 @@ impl PostcardCodec {
     pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let mut deserializer = postcard::Deserializer::from_bytes(bytes);
         let value = depth::deserialize(&mut deserializer, depth::LEVELS_MAX, None).map_err(explain)?;
-        let rest = deserializer.finalize().map_err(CodecError::new)?;
+        let rest = deserializer.finalize().map_err(explain)?;
         if !rest.is_empty() {
             return Err(CodecError(format!("{} bytes are left over after the value", rest.len())));
         }
@@ -48,19 +56,24 @@ impl PostcardCodec {
     }
 }
 
-/// Names the serde feature that causes an error, where postcard's own text does not.
-fn explain(error: postcard::Error) -> CodecError {
+/// Says why postcard cannot decode a value. Its own text is only the name of the variant.
+pub fn explain(error: DeserializerError<UnexpectedEnd, Infallible>) -> CodecError {
     CodecError::new(match error {
-        postcard::Error::WontImplement => {
+        DeserializerError::UnsupportedDeserAny
+        | DeserializerError::UnsupportedDeserIdent
+        | DeserializerError::UnsupportedDeserIgnoredAny => {
             "the type needs a self-describing format, as `serde_json::Value`, `untagged` and `tag` do"
         }
-        postcard::Error::SerializeSeqLengthUnknown => {
-            "a map or sequence has no known length, as with `flatten`; MessagePackCodec supports that"
+        DeserializerError::Custom(_) => "a variant is unknown, or a value is invalid or nested too deep",
+        DeserializerError::Decode(DecodeError::Pop(UnexpectedEnd { .. })) => {
+            "the bytes end before the value does"
         }
-        postcard::Error::SerdeSerCustom => {
-            "the value's `Serialize` failed, as it does for a skipped variant, or it is nested too deep"
+        DeserializerError::Decode(DecodeError::BadVarint) => "a number is too large for its type",
+        DeserializerError::Decode(DecodeError::BadBool) => "a `bool` is neither 0 nor 1",
+        DeserializerError::Decode(DecodeError::BadOption) => "the tag of an `Option` is neither 0 nor 1",
+        DeserializerError::Decode(DecodeError::BadUtf8 | DecodeError::BadChar) => {
+            "a string or `char` is invalid"
         }
-        postcard::Error::SerdeDeCustom => "a variant is unknown, or a value is invalid or nested too deep",
         error => return CodecError::new(error),
     })
 }
@@ -145,20 +158,22 @@ struct Appended<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Appended<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         encode_depth::extend(self.0, data);
         Ok(())
     }
 
     #[inline]
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
         self.0.push(data);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

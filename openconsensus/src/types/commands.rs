@@ -25,7 +25,7 @@ pub enum Condition {
 #[derive(Debug)]
 pub struct Commands<C: TypeConfig> {
     /// A single command is inline, which saves a write to an idle group an allocation and a cache miss.
-    commands: SmallVec<[C::Command; 1]>,
+    commands: SmallVec<C::Command, 1>,
     /// The position in `commands` of each command that belongs to a session, in ascending order.
     sessions: Vec<(usize, SessionWrite)>,
     condition: Option<Condition>,
@@ -170,7 +170,7 @@ impl<C: TypeConfig> IntoIterator for Commands<C> {
 /// The owning iterator of [`Commands`].
 #[derive(Debug)]
 pub struct IntoIter<C: TypeConfig> {
-    commands: std::iter::Enumerate<smallvec::IntoIter<[C::Command; 1]>>,
+    commands: std::iter::Enumerate<smallvec::IntoIter<C::Command, 1>>,
     sessions: std::iter::Peekable<std::vec::IntoIter<(usize, SessionWrite)>>,
 }
 

@@ -40,8 +40,9 @@ impl SessionWrite {
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let Self { session: SessionId { after, random }, number, oldest_open } = self;
         let mut bytes = [0; Self::BYTES];
-        for (position, number) in bytes.chunks_exact_mut(8).zip([after, random, number, oldest_open]) {
-            position.copy_from_slice(&number.to_le_bytes());
+        for (position, number) in bytes.as_chunks_mut().0.iter_mut().zip([after, random, number, oldest_open])
+        {
+            *position = number.to_le_bytes();
         }
         bytes
     }

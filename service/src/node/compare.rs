@@ -11,7 +11,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(600);
 /// Runs a comparison after each `interval`, if this node leads then. An interval of zero disables it.
 pub(super) async fn every(interval: Duration, raft: AnyRaft) -> Infallible {
     if interval.is_zero() {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     loop {
         tokio::time::sleep(interval).await;

@@ -273,7 +273,7 @@ pub(crate) mod tests {
                         HardState::<Kv> { term: 300, voted_for, commit, store, ..HardState::default() };
                     let mut bytes = Vec::new();
                     postcard().encode_hard_state(&mut bytes, &state).unwrap();
-                    assert_eq!(bytes, postcard::to_stdvec(&state).unwrap());
+                    assert_eq!(bytes, postcard::to_vec(&state).unwrap());
                     assert_eq!(postcard().decode_hard_state(&bytes).unwrap(), state);
                 }
             }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use openconsensus::unstable::explain_postcard;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -44,17 +45,14 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
 
 /// Appends `value` as postcard.
 pub fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
-    // `to_extend` returns the same buffer, so nothing is copied.
-    let taken = std::mem::take(buffer);
-    *buffer = postcard::to_extend(value, taken).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be encoded: {error}"))
-    })?;
-    Ok(())
+    openconsensus::PostcardCodec::encode(value, buffer)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be encoded: {error}")))
 }
 
 /// Takes a value from the front of `bytes`. The caller has verified their checksum, so a failure is not corruption.
 pub fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<T> {
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|error| unsupported(error.to_string()))?;
+    let (value, rest) =
+        postcard::take_from_bytes(bytes).map_err(|error| unsupported(explain_postcard(error).0))?;
     *bytes = rest;
     Ok(value)
 }

@@ -112,7 +112,7 @@ impl RaftStateMachine<Bank> for BankStore {
         }
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let accounts: BTreeMap<_, _> =
-            bytes.chunks_exact(16).map(|pair| (number(&pair[..8]), number(&pair[8..]))).collect();
+            bytes.as_chunks::<16>().0.iter().map(|pair| (number(&pair[..8]), number(&pair[8..]))).collect();
         let mut stored = self.lock();
         stored.applied = meta.applied_state();
         stored.accounts = accounts.clone();

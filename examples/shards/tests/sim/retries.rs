@@ -55,7 +55,7 @@ impl Cluster {
     /// Sends a request until its region has a leader.
     async fn send(&self, request: &Request) -> Result<Reply, Failure> {
         for _ in 0..1000 {
-            let copy = postcard::from_bytes(&postcard::to_stdvec(request).unwrap()).unwrap();
+            let copy = postcard::from_bytes(&postcard::to_vec(request).unwrap()).unwrap();
             match self.links.ask(HOST, copy).await {
                 Err(Failure::NotLeader(_)) => self.runtime.let_pass(Duration::from_millis(5)).await,
                 response => return response,

@@ -57,7 +57,7 @@ fn value(rng: &mut Rng, depth: u8) -> Value {
 fn assert_plain(value: &(impl Serialize + std::fmt::Debug)) {
     let mut ours = Vec::new();
     let result = PostcardCodec::encode(value, &mut ours);
-    assert_eq!(result.map(|()| ours).ok(), ::postcard::to_stdvec(value).ok(), "{value:?}");
+    assert_eq!(result.map(|()| ours).ok(), ::postcard::to_vec(value).ok(), "{value:?}");
 
     let (mut ours, mut plain) = (Vec::new(), Vec::new());
     MessagePackCodec::encode(value, &mut ours).unwrap();

@@ -26,7 +26,7 @@ pub(crate) const CALLERS_PER_ARRAY_MAX: usize = 64;
 pub(crate) type Outcome<C> = Result<<C as TypeConfig>::Response, Box<WriteError<C>>>;
 
 /// The responders of one batch, in order. A single one is inline.
-pub(crate) type Responders<C> = SmallVec<[Responder<C>; 1]>;
+pub(crate) type Responders<C> = SmallVec<Responder<C>, 1>;
 
 pub(crate) fn count_commands<C: TypeConfig>(responders: &Responders<C>) -> u64 {
     responders.iter().map(|responder| responder.count() as u64).sum()
@@ -43,7 +43,7 @@ struct SlotArray<C: TypeConfig> {
 
 struct State<C: TypeConfig> {
     /// One per command. Grown on demand: missing slots at the end count as empty.
-    slots: SmallVec<[Slot<C>; 1]>,
+    slots: SmallVec<Slot<C>, 1>,
     /// The log id of the first command, or zero if it is unknown.
     entry: LogId,
 }

@@ -264,8 +264,9 @@ fn number(value: &mut Bytes) -> io::Result<u64> {
 #[inline]
 fn key((session, block): BlockId) -> [u8; 24] {
     let mut key = [0; 24];
-    for (position, number) in key.chunks_exact_mut(8).zip([session.after, session.random, block + 1]) {
-        position.copy_from_slice(&number.to_be_bytes());
+    for (position, number) in key.as_chunks_mut().0.iter_mut().zip([session.after, session.random, block + 1])
+    {
+        *position = number.to_be_bytes();
     }
     key
 }

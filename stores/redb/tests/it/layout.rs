@@ -163,7 +163,7 @@ fn stores_with_a_named_codec_match_the_spec() {
     let name = "00000001-at-1.snapshot";
     assert_eq!(
         state["snapshot"],
-        sealed(b"snapshot", &postcard::to_stdvec(&(1_u64, name, &applied, size)).unwrap())
+        sealed(b"snapshot", &postcard::to_vec(&(1_u64, name, &applied, size)).unwrap())
     );
     let header = [text("msgpack/1"), text("test"), applied].concat();
     let start = [b"OCSNAP\r\n\x04\0\0\0", &(header.len() as u32).to_le_bytes()[..], &header].concat();

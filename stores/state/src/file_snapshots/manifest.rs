@@ -102,7 +102,7 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let body = postcard::to_vec(value).map_err(io::Error::other)?;
     if BODY_BYTES_MAX < body.len() {
         return Err(misuse(format!(
             "the list of files takes {} bytes; the limit is {BODY_BYTES_MAX}",

@@ -40,7 +40,7 @@ fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
     if FAULT.get() == Fault::Overwrites {
         out.clear();
     }
-    *out = postcard::to_extend(value, std::mem::take(out)).map_err(CodecError::new)?;
+    postcard::to_extend(value, out).map_err(CodecError::new)?;
     Ok(())
 }
 

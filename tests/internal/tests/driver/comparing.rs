@@ -379,7 +379,7 @@ fn comparison_works_under_writes_and_message_loss() {
             cluster.network().set_faults(LinkFaults::rough());
             let writer = cluster.clone();
             sim.world().spawn(async move {
-                for number in 0.. {
+                for number in 0..u64::MAX {
                     let write = |client| writer.write(put(format!("{client}"), format!("{number}")));
                     join_all((0..4).map(write)).await;
                 }

@@ -75,7 +75,7 @@ impl Build {
 
 /// Converts a value to the types of another build by serializing it.
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> T {
-    postcard::from_bytes(&postcard::to_stdvec(value).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(value).unwrap()).unwrap()
 }
 
 /// The result of a call, with an error reduced to its message.

@@ -90,7 +90,7 @@ impl<'a> Future<'a> {
         let due = |id: u64| {
             let (node, (host, loss)) = (self.state.node(id), &self.hosts[id as usize - 1]);
             let engine = node.engine.next_deadline().filter(|_| loss.is_none());
-            let host = Some(host.ticks_at).filter(|_| *loss != Some(Loss::Host));
+            let host = (*loss != Some(Loss::Host)).then_some(host.ticks_at);
             Some((engine.into_iter().chain(host).min()?.saturating_duration_since(node.now), id))
         };
         let (wait, next) = (1..=self.system.size).filter_map(due).min().expect("hosts tick");

@@ -127,7 +127,7 @@ impl EntryCodec<RankedKv> for Padded {
 }
 
 fn encode(value: &impl serde::Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    postcard::to_io(value, out).map(drop).map_err(CodecError::new)
+    postcard::to_extend(value, out).map_err(CodecError::new)
 }
 
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {

@@ -281,7 +281,7 @@ impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
         }
         Ok(lock(&self.snapshot).as_ref().map(|state| Snapshot {
             meta: state.meta(),
-            data: snapshot_stream(stream::iter([Ok(postcard::to_stdvec(state).unwrap().into())])),
+            data: snapshot_stream(stream::iter([Ok(postcard::to_vec(state).unwrap().into())])),
         }))
     }
 

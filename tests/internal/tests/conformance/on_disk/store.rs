@@ -68,7 +68,7 @@ impl Store {
 
     pub(super) fn contents(&self) -> io::Result<Vec<u8>> {
         self.database.read_table()?;
-        Ok(postcard::to_allocvec(&self.database.journal.lock().unwrap().checksum).unwrap())
+        Ok(postcard::to_vec(&self.database.journal.lock().unwrap().checksum).unwrap())
     }
 }
 
@@ -83,7 +83,7 @@ impl RaftStateMachine<Kv> for Store {
         let mut responses = Vec::new();
         for (_, command) in batch.commands() {
             match self.database.read_table() {
-                Ok(()) => checksum = crc32fast::hash(&postcard::to_allocvec(&(checksum, command)).unwrap()),
+                Ok(()) => checksum = crc32fast::hash(&postcard::to_vec(&(checksum, command)).unwrap()),
                 Err(_) if self.database.bug == Bug::ErrorBecomesResponse => {}
                 Err(error) => return Err(error),
             }
@@ -192,6 +192,6 @@ impl Journal {
 }
 
 fn record(applied: &AppliedState<Kv>, checksum: u32) -> io::Result<Vec<u8>> {
-    let body = postcard::to_allocvec(&(applied.to_bytes::<PostcardCodec>()?, checksum)).unwrap();
-    Ok(postcard::to_allocvec(&(&body, !crc32fast::hash(&body))).unwrap())
+    let body = postcard::to_vec(&(applied.to_bytes::<PostcardCodec>()?, checksum)).unwrap();
+    Ok(postcard::to_vec(&(&body, !crc32fast::hash(&body))).unwrap())
 }

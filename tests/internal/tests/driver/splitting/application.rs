@@ -206,7 +206,7 @@ impl RaftStateMachine<Sets> for Machine {
         let meta = self.stores.disk.commit(|tables| {
             let replica = self.replica(tables);
             let meta = SnapshotMeta::of(&replica.applied, None);
-            replica.snapshot = Some((meta.clone(), postcard::to_stdvec(&replica.keys).unwrap()));
+            replica.snapshot = Some((meta.clone(), postcard::to_vec(&replica.keys).unwrap()));
             meta
         });
         Box::pin(std::future::ready(Ok(meta)))

@@ -109,7 +109,7 @@ impl Journal {
     }
 
     async fn store(&mut self, record: Record) -> io::Result<()> {
-        let body = postcard::to_allocvec(&record).unwrap();
+        let body = postcard::to_vec(&record).unwrap();
         let header = [crc32fast::hash(&body), body.len() as u32].map(u32::to_le_bytes);
         self.file.write_all_at(header.as_flattened(), self.end)?;
         self.write_body(&body, self.end + HEADER_BYTES as u64)?;

@@ -32,7 +32,7 @@ fn dump(database: &Database, view: &RoTxn<'_>, prefix: &[u8]) -> Result<Vec<u8>>
     let rows = database.rows.iter(view)?.map(|row| row.map(|(key, value)| [key, value].map(Bytes::new)));
     let mut rows = rows.collect::<Result<Vec<_>, _>>()?;
     rows.retain(|[key, _]| key.starts_with(prefix));
-    Ok(postcard::to_stdvec(&rows)?)
+    Ok(postcard::to_vec(&rows)?)
 }
 
 impl RaftStateMachine<App> for State {

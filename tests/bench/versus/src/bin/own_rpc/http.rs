@@ -85,7 +85,7 @@ impl Remote {
 
 impl Writer for Remote {
     async fn write(&self, command: Command) -> Result<(), Failure> {
-        self.http.post_to(&self.url, postcard::to_stdvec(&command)?).await?;
+        self.http.post_to(&self.url, postcard::to_vec(&command)?).await?;
         Ok(())
     }
 }

@@ -104,7 +104,7 @@ impl Limit {
 
 impl Writer for Limit {
     async fn write(&self, command: Command) -> Result<(), Failure> {
-        self.enqueue(&postcard::to_stdvec(&command)?).await?;
+        self.enqueue(&postcard::to_vec(&command)?).await?;
         self.apply(&command);
         Ok(())
     }

@@ -191,7 +191,10 @@ impl Plan {
             at: between(random, 5.0, 25.0),
             time: between(random, 0.2, 3.0),
             is_of_log: random.bool(),
-            node: Some(random.u64(1..=voters)).filter(|_| random.bool()),
+            node: {
+                let node = random.u64(1..=voters);
+                random.bool().then_some(node)
+            },
         };
         let mut plan = Self {
             seed: random.u64(..),
@@ -205,7 +208,7 @@ impl Plan {
             round_trip: between(random, 0.0001, 0.05),
             far_round_trip: None,
             bandwidth: 0.0,
-            stall: Some(stall).filter(|_| random.bool()),
+            stall: random.bool().then_some(stall),
             burst: (between(random, 10.0, 300.0) * period).ceil() as u64,
             period,
             is_closed_loop,
