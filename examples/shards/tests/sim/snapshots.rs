@@ -22,7 +22,7 @@ fn key(list: u64) -> String {
 /// Decodes a list of eight-byte elements.
 fn elements(value: Option<Vec<u8>>) -> Vec<u64> {
     let value = value.unwrap_or_default();
-    value.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes"))).collect()
+    value.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
 }
 
 /// Reads some lists, and appends `element` to some of them.

@@ -31,7 +31,7 @@ async fn write_and_compact(dir: &Path) {
     let node = Node::<Numbers>::alone(dir).await;
     let first = node.state().await.0.len() as u64;
     let writing = async {
-        for number in first.. {
+        for number in first..u64::MAX {
             node.raft.write(number).await.unwrap();
             println!("\nacknowledged {}", number + 1);
         }
