@@ -1,47 +1,31 @@
-//! A 64-bit hash of a value's trace. It needs no buffer, and stays in a register.
+//! A hash of a value's trace, in four lanes of 64 bits. It needs no buffer, and stays in registers.
 //!
 //! It detects the mistakes of a codec. It does not resist an attacker, who could only get a command accepted in its decoded form, which
 //! every node then applies alike.
 
 use super::sinks::Sink;
 
-/// From this size on, a string is hashed in four lanes, whose multiplications overlap. A CRC would be as fast, but misses any change of a
-/// record that ends in its own CRC.
-const LANES_BYTES_MIN: usize = 128;
-
 /// 2^64 divided by the golden ratio.
 const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15;
 
+/// The words go to the lanes in turn, so that their multiplications overlap. A CRC would be as fast, but misses any change of a
+/// record that ends in its own CRC.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Digest(u64);
+pub(super) struct Digest([u64; 4]);
 
 impl Digest {
     /// Adds a constant. This is linear, so repeated calls would cancel: a call of `mix` must follow soon.
     #[inline(always)]
     fn add(&mut self, word: u64) {
-        self.0 = self.0.rotate_left(11).wrapping_add(word);
+        self.0[0] = self.0[0].rotate_left(11).wrapping_add(word);
     }
 
     /// A folded multiplication.
     #[inline(always)]
     fn mix(&mut self, word: u64) {
-        let product = u128::from(self.0 ^ word).wrapping_mul(MULTIPLIER);
-        self.0 = product as u64 ^ (product >> 64) as u64;
-    }
-
-    /// Returns the bytes after the last whole block.
-    fn mix_in_lanes<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
-        let [mut a, mut b, mut c, mut d] = [1, 2, 3, 4].map(|lane| Self(self.0 ^ lane));
-        let (words, _) = bytes.as_chunks();
-        let (blocks, _) = words.as_chunks::<4>();
-        for block in blocks {
-            a.mix(u64::from_le_bytes(block[0]));
-            b.mix(u64::from_le_bytes(block[1]));
-            c.mix(u64::from_le_bytes(block[2]));
-            d.mix(u64::from_le_bytes(block[3]));
-        }
-        [a, b, c, d].into_iter().for_each(|lane| self.mix(lane.0));
-        &bytes[size_of_val(blocks)..]
+        let [first, second, third, fourth] = self.0;
+        let product = u128::from(first ^ word).wrapping_mul(MULTIPLIER);
+        self.0 = [second, third, fourth, product as u64 ^ (product >> 64) as u64];
     }
 }
 
@@ -49,8 +33,9 @@ impl Sink for Digest {
     /// The trace has the length before `bytes`.
     #[inline]
     fn write(&mut self, _tag: u8, mut bytes: &[u8]) {
-        if LANES_BYTES_MIN <= bytes.len() {
-            bytes = self.mix_in_lanes(bytes);
+        while let Some((block, rest)) = bytes.split_first_chunk::<32>() {
+            block.as_chunks().0.iter().for_each(|word| self.mix(u64::from_le_bytes(*word)));
+            bytes = rest;
         }
         while let Some((word, rest)) = bytes.split_first_chunk() {
             self.mix(u64::from_le_bytes(*word));
@@ -95,13 +80,32 @@ mod tests {
     use super::super::{Trace, have_one_digest, serialize_alike};
     use super::*;
 
-    /// A pair whose second number cancels the digest so far.
-    fn colliding(first: u64) -> (u64, u64) {
+    /// Numbers of which the last cancels the lane of the first.
+    fn colliding(first: u64) -> [u64; 5] {
         const TAG_OF_U64: u64 = 9;
         let mut trace = Trace(Digest::default());
-        trace.serialize_tuple(2).unwrap().serialize_element(&first).unwrap();
+        let mut tuple = trace.serialize_tuple(5).unwrap();
+        [first, 0, 0, 0].iter().for_each(|number| tuple.serialize_element(number).unwrap());
         trace.0.add(TAG_OF_U64);
-        (first, trace.0.0)
+        [first, 0, 0, 0, trace.0.0[0]]
+    }
+
+    #[test]
+    fn swap_of_any_two_words_changes_the_digest() {
+        let text: Vec<u8> = (0..100).map(|at| b'a' + at / 8).collect();
+        let value = |text: &[u8]| {
+            (
+                String::from_utf8(text.into()).unwrap(),
+                Vec::from_iter(text.chunks(8).map(|it| u64::from(it[0]))),
+            )
+        };
+        for (one, other) in (0..12).flat_map(|one| (0..one).map(move |other| (one, other))) {
+            let mut swapped = text.clone();
+            swapped.as_chunks_mut::<8>().0.swap(one, other);
+            let ((text, numbers), (other_text, other_numbers)) = (value(&text), value(&swapped));
+            assert!(!have_one_digest(&text, &other_text).unwrap());
+            assert!(!have_one_digest(&numbers, &other_numbers).unwrap());
+        }
     }
 
     #[test]
