@@ -102,7 +102,7 @@ pub trait RaftNetwork<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 
     /// How this network encodes commands, so that the node rejects those that would not arrive intact. Called once, at start.
     ///
-    /// Return `Some(CommandGuard::of::<K>())` for the codec `K`, or [`CommandGuard::of_serde_format`]. Return `None` only if the network
+    /// Return `Some(CommandGuard::of::<K>())` for the codec `K`, or `CommandGuard::of_serde_format`. Return `None` only if the network
     /// passes messages on without encoding them.
     fn command_guard(&self) -> Option<CommandGuard<C>>;
 

@@ -145,7 +145,7 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
 
     /// How this store encodes commands, so that the node rejects those that it could not read back. Called once, at start.
     ///
-    /// Return `Some(CommandGuard::of::<K>())` for the codec `K`, or [`CommandGuard::of_serde_format`]. Return `None` only if the store
+    /// Return `Some(CommandGuard::of::<K>())` for the codec `K`, or `CommandGuard::of_serde_format`. Return `None` only if the store
     /// keeps commands without encoding them.
     fn command_guard(&self) -> Option<CommandGuard<C>>;
 
