@@ -162,7 +162,8 @@ impl Decoder {
         }
         postcard::from_bytes(&body)
             .map(Some)
-            .map_err(|error| unsupported(format!("a frame cannot be decoded: {error:?}")))
+            .map_err(openconsensus::unstable::explain_postcard)
+            .map_err(|error| unsupported(format!("a frame cannot be decoded: {error}")))
     }
 
     fn on_frame(&mut self, frame: Frame) -> io::Result<()> {
