@@ -28,7 +28,7 @@ FLAGS = [
 class Browser:
     def __init__(self, port: int, profile: str) -> None:
         self._port, self._session = port, ""
-        # Chromium does not start as root with its sandbox.
+        # Chromium starts as root only with this flag, which turns off its own process isolation.
         flags = [*FLAGS, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])]
         options: dict[str, Any] = {"args": flags}
         if binary := shutil.which("chromium"):
