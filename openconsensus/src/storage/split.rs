@@ -50,6 +50,7 @@ impl<C: TypeConfig> AppliedState<C> {
             voted_for: Some(leader),
             commit: at.index,
             store,
+            forfeited_ms: HardState::<C>::UNKNOWN_FORFEIT_MS,
             ..HardState::default()
         })
     }

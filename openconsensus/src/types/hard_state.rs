@@ -32,10 +32,14 @@ pub struct HardState<C: TypeConfig> {
     /// The index at which a majority found that this replica's state differs.
     pub diverged_at: Option<Index>,
     /// By how much [log time](crate::guide::reads#log-time) lags the wall clocks for good, because no majority has confirmed a downtime.
+    /// It exceeds any real lag while a split-off group has yet to compare its clocks.
     pub forfeited_ms: u64,
 }
 
 impl<C: TypeConfig> HardState<C> {
+    /// The `forfeited_ms` with which a split-off group starts.
+    pub(crate) const UNKNOWN_FORFEIT_MS: u64 = 1 << 53;
+
     /// The oldest version of the stored forms that holds this value. Version 1 has the fields up to `store`, and version 2 has all.
     pub fn version(&self) -> u8 {
         let Self { term, voted_for, commit, store, .. } = *self;

@@ -17,6 +17,8 @@
 //!   jump is due, because the jump would shorten its lease.
 //! - Skew is measured against new entries: those that were uncommitted when their own leader sent them. Entries from a catch-up would make
 //!   an idle period look like skew.
+//! - A split-off group does not know what its parent has forfeited, and its first leader has no votes. So it starts with a forfeit that allows
+//!   no jump, which a leader then lowers to the lag that it finds.
 //! - A sole voter has no second clock. If it followed its own clock at once, a wrong step would expire everything. If it ignored its clock
 //!   at a start, downtime would not count. So it keeps its log time after a correction, and log time jumps at its next start.
 
@@ -24,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use crate::engine::{Engine, Fingerprint, Fingerprinted};
 use crate::message::VoterClock;
-use crate::types::{LogTime, Membership, Term, TypeConfig};
+use crate::types::{HardState, LogTime, Membership, Term, TypeConfig};
 
 /// How far a wall clock may be ahead of log time. It covers the drift of hours, and the steps of routine synchronization.
 const AHEAD_MAX: Duration = Duration::from_millis(500);
@@ -79,6 +81,8 @@ pub(in crate::engine) struct LogClock<C: TypeConfig> {
     voted: (Option<Reading>, u64),
     /// A leader appends no command until a quorum has responded to this heartbeat round, unless it is 0.
     awaited_round: u64,
+    /// The first heartbeat round that carries the forfeit which this leader has lowered.
+    pub(in crate::engine) forfeit_round: u64,
     /// The forfeit before this leader raised it at its election, until it appends a command.
     revocable_ms: Option<u64>,
     /// The wall clock has stepped ahead while this node was the sole voter.
@@ -104,6 +108,7 @@ impl<C: TypeConfig> LogClock<C> {
             peers: Vec::new(),
             voted: (None, 0),
             awaited_round: 0,
+            forfeit_round: 0,
             revocable_ms: None,
             is_unconfirmed: false,
         }
@@ -185,7 +190,7 @@ impl<C: TypeConfig> LogClock<C> {
 
     pub(in crate::engine) fn forget_peers(&mut self) {
         self.peers.clear();
-        (self.voted, self.awaited_round) = ((None, 0), 0);
+        (self.voted, self.awaited_round, self.forfeit_round) = ((None, 0), 0, 0);
     }
 
     pub(in crate::engine) fn on_vote(&mut self, from: C::NodeId, clock: &VoterClock, campaigned_at: Instant) {
@@ -258,7 +263,7 @@ impl<C: TypeConfig> LogClock<C> {
     }
 
     /// Lowers the forfeit of the leader `id`, and moves its log time to a time that a quorum's clocks have reached. Clocks that it has
-    /// heard more than `age_max` ago do not count. Returns the size of the jump, if there is one.
+    /// heard more than `age_max` ago count only if it is waiting for them. Returns the size of the jump, if there is one.
     pub(in crate::engine) fn review(
         &mut self,
         id: C::NodeId,
@@ -268,12 +273,11 @@ impl<C: TypeConfig> LogClock<C> {
         has_granted: bool,
     ) -> Option<Duration> {
         self.peers.retain(|(id, _)| membership.is_member(*id));
-        let has_responded =
-            |voter| voter == id || self.peer(voter).is_some_and(|it| self.awaited_round <= it.round);
-        if membership.is_quorum(has_responded) {
+        let (reached, possible) = self.quorum_clock(id, membership, age_max);
+        if membership.is_quorum(|voter| voter == id || self.peer(voter).is_some_and(|it| self.is_awaited(it)))
+        {
             self.awaited_round = 0;
         }
-        let (reached, possible) = self.quorum_clock(id, membership, age_max);
         // No lease depends on the new forfeit yet, so log time may still go as far as a quorum's clocks have reached.
         let unforfeited = self.revocable_ms.filter(|ms| !has_granted && *ms < self.forfeited_ms);
         let late_start = unforfeited.map(|ms| LogTime::from_millis(reached.as_millis().saturating_sub(ms)));
@@ -312,15 +316,21 @@ impl<C: TypeConfig> LogClock<C> {
         membership: &Membership<C>,
         age_max: Duration,
     ) -> (LogTime, LogTime) {
+        // The responses that end a wait must also cause the jump, or that would follow the commands which have waited for it.
+        let counts = |it: &&PeerClock| {
+            self.is_awaited(it) || self.now.saturating_duration_since(it.received) <= age_max
+        };
         let time = |voter, bound: fn(&PeerClock, Instant) -> Option<LogTime>| {
-            let peer =
-                self.peer(voter).filter(|it| self.now.saturating_duration_since(it.received) <= age_max);
-            if voter == id { self.wall() } else { bound(peer?, self.now) }
+            if voter == id { self.wall() } else { bound(self.peer(voter).filter(counts)?, self.now) }
         };
         (
             membership.quorum_value(|voter| time(voter, PeerClock::earliest).unwrap_or_default()),
             membership.quorum_value(|voter| time(voter, PeerClock::latest).unwrap_or(UNBOUNDED)),
         )
+    }
+
+    fn is_awaited(&self, clock: &PeerClock) -> bool {
+        (1..=clock.round).contains(&self.awaited_round)
     }
 
     fn peer(&self, id: C::NodeId) -> Option<&PeerClock> {
@@ -358,5 +368,14 @@ impl<C: TypeConfig> Engine<C> {
     #[inline]
     pub(in crate::engine) fn holds_for_clock(&self) -> bool {
         0 < self.clock.awaited_round && self.as_leader().is_some()
+    }
+
+    /// Whether this leader needs heartbeats to find or announce the forfeit. A quiesced group would keep one that is too high, and
+    /// its next downtime would not count.
+    #[inline]
+    pub(in crate::engine) fn has_unsettled_forfeit(&self) -> bool {
+        let LogClock { forfeited_ms, forfeit_round, wall, .. } = self.clock;
+        let is_unknown = forfeited_ms == HardState::<C>::UNKNOWN_FORFEIT_MS && wall.is_some();
+        self.as_leader().is_some_and(|leader| is_unknown || leader.round < forfeit_round)
     }
 }

@@ -77,6 +77,7 @@ impl<C: TypeConfig> Engine<C> {
             has_granted,
         );
         if self.clock.forfeited_ms() != forfeited_ms {
+            self.clock.forfeit_round = self.as_leader().map_or(0, |leader| leader.round + 1);
             self.mark_dirty();
             self.writes.stage_hard_state();
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::engine::Input;
 use openconsensus::wire::Body;
-use openconsensus::{LogId, LogTime, Membership, Message, Payload};
+use openconsensus::{AppliedState, LogId, LogTime, Membership, Message, Payload};
 
 use super::agenda::Due;
 use super::event::EventKind;
@@ -99,6 +99,14 @@ impl World {
         clocks.informed.clear();
         clocks.steps += 1;
         self.used.add_if(Feature::WallClocks, offset_ms != 0);
+    }
+
+    /// A split-off group inherits its parent's leases, whose log time may lag the clocks by any amount.
+    pub(super) fn inherit_leases(&mut self, split: &AppliedState<Test>) {
+        let offset_ms = split.time.as_millis().cast_signed() - self.true_ms();
+        if let Some(clocks) = &mut self.wall_clocks {
+            clocks.grant = Some(Grant { entry: split.last_applied, period: 0, offset_ms });
+        }
     }
 
     /// Records the delivery of a message that may carry the sender's clock.

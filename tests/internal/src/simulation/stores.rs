@@ -30,6 +30,7 @@ impl World {
             self.coverage.add(Count::GroupsSplitOff);
             self.used.add_if(Feature::SplitOff, true);
             self.oracle.saw_split_off(&split.applied, 1);
+            self.inherit_leases(&split.applied);
         }
         for id in plan.ids() {
             let is_member = plan.bootstrap != Bootstrap::Initialized && membership.is_member(id);

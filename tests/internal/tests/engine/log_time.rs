@@ -1,8 +1,8 @@
 //! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
 use openconsensus::engine::Input;
-use openconsensus::{Config, LogTime};
-use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS};
+use openconsensus::{Config, LogTime, Tuning};
+use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, split_off};
 
 use super::known_bugs::common::purging;
 
@@ -349,4 +349,65 @@ fn correction_during_an_election_reaches_log_time_before_the_next_command() {
         cluster.settle();
         assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + TIMEOUT_MS);
     }
+}
+
+/// Node 2 responds only at first, and node 3 only after more than the stall timeout.
+#[test]
+fn jump_precedes_the_next_command_although_the_responses_are_far_apart() {
+    let tuning = Tuning { write_stall_timeout_ms: 10, ..Tuning::default() };
+    let mut cluster = Cluster::with_config(5, Config { tuning, ..Config::default() });
+    (1..=5).for_each(|id| set_clock(&mut cluster, id, NOON));
+    cluster.elect(1);
+    let before = step_clocks(&mut cluster, 1, &[5, 4, 3, 2, 1], HOUR_MS);
+    let all_but = |id| move |letter: &Letter| letter.is_heartbeat_response() && letter.from != id;
+    cluster.run_but(1, all_but(2));
+    cluster.run_but(100, all_but(3));
+    assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + 101);
+}
+
+/// The parent group has forfeited an hour, and its leases move with the split.
+#[test]
+fn split_off_group_does_not_make_up_for_the_time_that_its_parent_has_forfeited() {
+    for (first, slow) in [(1, None), (1, Some(1)), (1, Some(2)), (2, None), (2, Some(2))] {
+        let case = format!("node {first} leads first, and the clock of {slow:?} is slow");
+        let (mut cluster, mut state) = (Cluster::empty(Config::default()), split_off(3));
+        state.applied.time = NOON;
+        cluster.place_split_off(&state);
+        for id in 1..=3 {
+            cluster.slow_disk(id);
+            cluster.restart(id);
+            set_clock(&mut cluster, id, after_noon(if Some(id) == slow { 0 } else { HOUR_MS }));
+            assert_eq!(cluster.metrics(id).forfeited_ms, 0);
+        }
+        if first != 1 {
+            cluster.crash(1);
+        }
+        cluster.alive().collect::<Vec<_>>().into_iter().for_each(|id| cluster.speed_up(id));
+        if first != 1 {
+            cluster.elect(first);
+        }
+        cluster.run(1_000);
+        let time = write(&mut cluster, first);
+        assert!((1_000..1_000 + ELECTION_MS).contains(&time), "{case}: {time}");
+        assert_eq!(cluster.metrics(3).forfeited_ms, HOUR_MS as u64, "{case}");
+    }
+}
+
+#[test]
+fn split_off_group_with_right_clocks_forfeits_nothing_and_holds_no_write() {
+    let (mut cluster, mut state) = (Cluster::empty(Config::default()), split_off(3));
+    state.applied.time = NOON;
+    cluster.place_split_off(&state);
+    for id in 1..=3 {
+        cluster.restart(id);
+        set_clock(&mut cluster, id, after_noon(100));
+    }
+    let last = cluster.metrics(1).last;
+    cluster.write(1, 1);
+    assert_eq!(cluster.metrics(1).last.index, last.index + 1);
+    cluster.run(1_000);
+    assert!(cluster.metrics(1).is_resting);
+    (1..=3).for_each(|id| reboot(&mut cluster, id, HOUR_MS));
+    cluster.elect(2);
+    assert_eq!(write(&mut cluster, 2), HOUR_MS + TIMEOUT_MS, "downtime counts");
 }
