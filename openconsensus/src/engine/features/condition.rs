@@ -8,8 +8,8 @@ use crate::engine::millis;
 use crate::engine::protocol::leader::Leader;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::progress::{Progress, ProgressState};
+use crate::monitoring::health::PeerStatus;
 use crate::monitoring::health::condition::{Applies, Holds, Lag, Reach};
-use crate::monitoring::health::{HealthFault, PeerStatus};
 use crate::types::{Index, Membership, TypeConfig};
 
 /// For how many maximum election timeouts a report explains why its sender does not respond.
@@ -121,9 +121,9 @@ impl<C: TypeConfig> View<'_, C> {
         }
         // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.
         if peer.quiescence.is_absent() || peer.silent_since(now, self.leader.since) + timeout <= now {
-            let report = peer.report.filter(|received| now < received.at + timeout * REPORT_TIMEOUTS);
-            let fault = report.and_then(|received| received.report.health.fault);
-            if fault == Some(HealthFault::DiskStalled) { Reach::DiskStalled } else { Reach::Silent }
+            let stalled_at = peer.report.and_then(|received| received.stalled_at);
+            let is_stalled = stalled_at.is_some_and(|at| now < at + timeout * REPORT_TIMEOUTS);
+            if is_stalled { Reach::DiskStalled } else { Reach::Silent }
         } else if peer.liveness.is_unreachable && !peer.quiescence.is_quiesced() {
             // Only a heartbeat response clears the error, and a quiesced peer sends none. Its host's heartbeats vouch for it instead.
             Reach::Failing

@@ -91,6 +91,20 @@ fn stalled_disk_is_told_apart_from_a_dead_node() {
     assert_eq!(health(&cluster, 3).fault, Some(HealthFault::Unreachable));
 }
 
+/// A node reports the end of a stall at once, but responds only to the next heartbeat.
+#[test]
+fn node_whose_stall_has_just_ended_is_not_unreachable() {
+    let mut cluster = plain();
+    cluster.slow_disk(3);
+    cluster.write(1, 7);
+    cluster.run(STALL + 4 * TIMEOUT);
+    cluster.speed_up(3);
+    cluster.run_but(TIMEOUT, |letter| letter.from == 3 && letter.is_heartbeat_response());
+    assert_eq!(health(&cluster, 3).fault, Some(HealthFault::DiskStalled));
+    cluster.run(TIMEOUT);
+    assert_eq!(health(&cluster, 3).fault, None);
+}
+
 #[test]
 fn new_learner_is_unreachable_only_after_its_own_silence() {
     for mut cluster in [plain(), quiesced()] {

@@ -13,6 +13,7 @@ use crate::engine::features::policy::{Action, NodeView, Policy, PolicySignal};
 use crate::engine::protocol::log::Log;
 use crate::engine::{fingerprint, millis};
 use crate::message::HealthReport;
+use crate::monitoring::health::HealthFault;
 use crate::types::{Term, TypeConfig};
 
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
@@ -45,6 +46,8 @@ impl SentReport {
 pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) report: HealthReport,
     pub(in crate::engine) at: Instant,
+    /// When it last reported a stalled disk. The report of its recovery may arrive before its first heartbeat response.
+    pub(in crate::engine) stalled_at: Option<Instant>,
     /// Each reported apply delay fades until then, in as much time as it took.
     pub(in crate::engine) delayed_until: Instant,
     /// Since when its reports have had this applied index.
@@ -53,7 +56,7 @@ pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) late_until: Instant,
 }
 
-fingerprint!(ReceivedReport { value: report; past: at; nothing: delayed_until, applied_since, late_until });
+fingerprint!(ReceivedReport { value: report; past: at, stalled_at; nothing: delayed_until, applied_since, late_until });
 
 impl ReceivedReport {
     /// An apply delay of `delay_max` or more is late.
@@ -74,7 +77,9 @@ impl ReceivedReport {
         } else {
             previous.map_or(now, |it| it.late_until.min(it.applied_since + probation_period(config)))
         };
-        Self { report, at: now, delayed_until, applied_since, late_until }
+        let is_stalled = report.health.fault == Some(HealthFault::DiskStalled);
+        let stalled_at = if is_stalled { Some(now) } else { previous.and_then(|it| it.stalled_at) };
+        Self { report, at: now, stalled_at, delayed_until, applied_since, late_until }
     }
 }
 
