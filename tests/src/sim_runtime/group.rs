@@ -29,6 +29,9 @@ const METRICS_LATENESS_MAX: Duration = Duration::from_millis(200);
 /// How long a converged group must stay unchanged.
 const STABLE_FOR: Duration = Duration::from_secs(3);
 
+/// The smallest jump of log time, less the rounding of two clock readings.
+const JUMP_MS_MIN: i64 = 498;
+
 /// How many ids are searched for a fresh one that maps to a given host.
 const ID_SEARCH_MAX: u64 = 10_000;
 
@@ -199,10 +202,15 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             let before = self.leader_priority();
             let forwarded = |id: &u64| self.metrics(*id).counters.received.write_requests;
             let forwarded_before = Vec::from_iter(found.0.iter().map(forwarded));
+            let skew_before = self.leader_skew_ms();
             self.world().let_pass(STABLE_FOR).await;
             if found.0.iter().all(|id| self.metrics(*id).term == found.1) {
                 // A forwarded write may still be in the transport after it has ended as `Unknown`.
-                if found.0.iter().map(forwarded).ne(forwarded_before) && self.world().elapsed() < deadline {
+                let has_late_write = found.0.iter().map(forwarded).ne(forwarded_before);
+                // Log time follows a majority whose clocks run faster than the leader's, and each jump is an entry.
+                let skews = skew_before.zip(self.leader_skew_ms());
+                let has_jumped = skews.is_some_and(|(before, after)| after + JUMP_MS_MIN <= before);
+                if (has_late_write || has_jumped) && self.world().elapsed() < deadline {
                     continue;
                 }
                 break found;
@@ -222,6 +230,10 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.check();
         self.compare_replicas().await;
         members
+    }
+
+    fn leader_skew_ms(&self) -> Option<i64> {
+        self.raft(self.find_leader()?).metrics().clock_skew_ms()
     }
 
     fn leader_priority(&self) -> Option<u32> {
