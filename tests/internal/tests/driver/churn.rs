@@ -69,3 +69,15 @@ fn full_leader_gives_way_although_a_voter_is_in_a_later_term() {
 fn group_converges_after_a_late_forwarded_write() {
     check_seed(42_886_366);
 }
+
+/// The build for a peer blocks the `apply` of all groups on the leader's host, and the only other full voter cannot build.
+#[test]
+fn leader_that_builds_for_a_peer_stays_on_its_stalled_host() {
+    check_seed(28_450_227);
+}
+
+/// A majority's clocks run faster than the leader's, so log time jumps in an idle group.
+#[test]
+fn group_converges_although_log_time_jumps() {
+    check_seed(28_449_951);
+}

@@ -53,9 +53,7 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
     let before = group.metrics(group.leader().await);
     let what = format!("n{lagging} returns, n{} leads {membership}, builds: {faults:?}", before.id);
     world.note(format_args!("{what}"));
-    let can_build = |id: &&u64| faults.get(id).is_none_or(|fault| !fault.fails);
-    let is_owed =
-        voters.iter().filter(can_build).any(|id| *id == before.id || !may_decline_for_its_clock(group, *id));
+    let is_owed = voters.iter().any(|id| faults.get(id).is_none_or(|fault| !fault.fails));
     let declines =
         || voters.iter().map(|id| group.metrics(*id).counters.sent.timeout_nows_declined).sum::<u64>();
     let declines_before = declines();
@@ -93,9 +91,4 @@ pub(in crate::sim_runtime) async fn run(group: &Group, site: &Site) -> bool {
     check_leader_stays();
     faults.keys().for_each(|id| group.machine_faults(*id).set_build_fault(BuildFault::default()));
     true
-}
-
-/// A former leader declines transfers while its wall clock is half a second ahead of log time.
-fn may_decline_for_its_clock(group: &Group, id: u64) -> bool {
-    0 < group.metrics(id).counters.elections_won && Some(500) <= group.raft(id).metrics().clock_skew_ms()
 }

@@ -78,9 +78,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The voters that could take over at once, and that none excels, with their match indexes. Empty on a follower, and during a transfer.
+    /// The voters that could take over at once, and that none excels, with their match indexes. Empty on a follower, during a transfer,
+    /// and while this leader prepares a snapshot for a peer.
     pub(crate) fn best_successors(&self, now: Instant) -> Vec<(C::NodeId, Index)> {
-        let Some(view) = self.view(now).filter(|view| view.leader.transfer.is_none()) else {
+        let is_free = !self.policy.prepares_snapshot(&self.node_view(now));
+        let Some(view) = self.view(now).filter(|view| is_free && view.leader.transfer.is_none()) else {
             return Vec::new();
         };
         let voters = view.voters();

@@ -90,9 +90,8 @@ impl<C: TypeConfig> Policy<C> {
             }
             Trouble::ApplyLate { fault, delay, .. } => {
                 // A successor would have to build too. But `apply` may also hang, so the wait has an end.
-                let built_at = self.tenure.as_ref().and_then(|tenure| tenure.built_for_peer_at);
-                let may_await_build = built_at.is_some_and(|at| node.now < at + node.config.stall_timeout());
-                let tolerance = if may_await_build { self.slowness_tolerance(node) } else { tolerance };
+                let tolerance =
+                    if self.may_await_build(node) { self.slowness_tolerance(node) } else { tolerance };
                 let is_as_fast = node.is_ready() && self.keeps_pace(node, fault);
                 let all_had_the_delay = node.peers().is_some_and(|view| view.shares_delay(delay));
                 delay < tolerance || is_as_fast || all_had_the_delay || !self.can_elect(node)
@@ -101,6 +100,19 @@ impl<C: TypeConfig> Policy<C> {
             Trouble::Paused => self.has_just_returned(node),
             _ => false,
         }
+    }
+
+    /// Whether this leader's `apply` may be waiting for the build of a snapshot that a peer needs.
+    fn may_await_build(&self, node: &NodeView<'_, C>) -> bool {
+        let built_at = self.tenure.as_ref().and_then(|tenure| tenure.built_for_peer_at);
+        built_at.is_some_and(|at| node.now < at + node.config.stall_timeout())
+    }
+
+    /// Whether a stall of this leader's host may be due to a snapshot for a peer. A successor would stall its own host with the same call.
+    pub(super) fn prepares_snapshot(&self, node: &NodeView<'_, C>) -> bool {
+        let is_opening =
+            self.opening_since.is_some_and(|since| node.now < since + self.slowness_tolerance(node));
+        is_opening || self.may_await_build(node)
     }
 
     /// Whether leadership has returned to this node, and its back-off has not passed since.

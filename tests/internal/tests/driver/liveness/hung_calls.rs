@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use openconsensus::{Config, HealthFault, Raft, SnapshotPolicy};
 
 use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, TIMEOUT, ms, simulate};
@@ -107,5 +108,30 @@ fn leader_stays_while_writes_wait_for_the_snapshot_of_a_peer_and_names_that_call
         };
         assert_eq!(futures::join!(leader.write(1), fault), (Ok(2), Some(HealthFault::SnapshotStalled)));
         assert_eq!(fleet.leadership(1), before);
+    });
+}
+
+/// The call occupies a database that all groups share. A successor would stall its own host, and hand the group back.
+#[test]
+fn stalled_host_keeps_the_leader_that_opens_a_snapshot_for_a_peer_until_that_call_counts_as_hung() {
+    simulate(&[Mode::Hosted], config(), async |fleet| {
+        let mut leaders = join_all((1..=3).map(|group| fleet.bootstrap(group, &[1, 2, 3, 4, 5]))).await;
+        fleet.kill(3);
+        fleet.world.let_pass(TIMEOUT * 10).await;
+        leaders[0].write(1).await.unwrap();
+        let last = leaders[0].snapshot().await.unwrap().last.index;
+        leaders[0].purge_log(last).await.unwrap();
+        *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() =
+            Some((ms(600_000), fleet.world.any()));
+        fleet.restart(3).await;
+        fleet.world.let_pass(TIMEOUT * 10).await;
+        (2..=3).for_each(|group| fleet.replica(group, 1).unwrap().apply_faults.stall());
+        let busy = leaders.remove(1);
+        fleet.spawn(async move { busy.write(1).await });
+        let has_moved = |group| fleet.leader(group).is_some_and(|leader| leader.id != 1);
+        fleet.until(ms(15_000), ms(100), "the idle group to move", &|| has_moved(3)).await;
+        fleet.world.let_pass(TIMEOUT * 10).await;
+        assert!(!has_moved(1));
+        fleet.until(ms(30_000), ms(100), "the hung group to move", &|| has_moved(1)).await;
     });
 }
