@@ -235,7 +235,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
     /// peer reach the new one. Other failures travel in the response.
     pub fn handle(&self, request: impl Into<Bytes>) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let (inner, request) = (self.inner.clone(), request.into());
-        Box::pin(async move { Ok(inner.respond(request).await?.encode()) })
+        Box::pin(async move { Ok(inner.respond(without_slack(request)).await?.encode()) })
+    }
+}
+
+/// Decoded entries keep their bytes. A slice of a server's read buffer would pin all of that buffer, which no limit counts, and make the
+/// server allocate a new one for each request.
+fn without_slack(request: Bytes) -> Bytes {
+    match request.try_into_mut() {
+        Ok(unique) if unique.capacity() - unique.len() <= unique.len() / 8 => unique.freeze(),
+        Ok(oversized) => Bytes::copy_from_slice(&oversized),
+        Err(shared) => Bytes::copy_from_slice(&shared),
     }
 }
 

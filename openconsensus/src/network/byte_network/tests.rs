@@ -442,3 +442,19 @@ fn the_wire_format_is_unchanged() {
         assert_eq!(Response::decode(response.encode().into()).unwrap(), response);
     }
 }
+
+#[test]
+fn request_keeps_no_larger_buffer_in_memory() {
+    let read_buffer = Bytes::from(vec![7; 8000]);
+    let kept = without_slack(read_buffer.slice(..1000));
+    assert!(read_buffer.is_unique());
+    assert_eq!(kept, read_buffer[..1000]);
+
+    for (length, is_copied) in [(1000, true), (7500, false)] {
+        let mut request = vec![7; 8000];
+        request.truncate(length);
+        let address = request.as_ptr();
+        let kept = without_slack(request.into());
+        assert_eq!((kept.len(), kept.as_ptr() != address), (length, is_copied));
+    }
+}
