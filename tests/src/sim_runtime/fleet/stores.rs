@@ -243,8 +243,12 @@ impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
             state.commands.extend(batch.commands().map(|(_, command)| *command));
         }
         if self.keeps_sessions {
-            let rows = batch.session_rows::<PostcardCodec>(&responses)?;
-            state.rows.extend(rows.into_iter().map(|row| (row.key, row.value.expect("no session expires"))));
+            for row in batch.session_rows::<PostcardCodec>(&responses)? {
+                match row.value {
+                    Some(value) => state.rows.insert(row.key, value),
+                    None => state.rows.remove(&row.key),
+                };
+            }
         }
         Ok(responses)
     }
