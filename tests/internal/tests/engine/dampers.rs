@@ -78,13 +78,28 @@ fn new_leader_in_a_zone_outage_learns_the_commit_index_before_it_transfers() {
     cluster.write(1, 7);
     cluster.step(2, Input::DiskFull { is_full: true });
     cluster.transfer(1, Some(2));
-    let is_commit_index = |body: &Body<_>| matches!(body, Body::ReadResponse { .. });
+    let is_commit_index = |body: &Body<_>| matches!(body, Body::CommitQueryResponse { .. });
     cluster.run_but(TIMEOUT / 4, |letter| letter.body().is_some_and(is_commit_index));
     cluster.run(2 * TIMEOUT);
     let read = cluster.read(1);
     cluster.run(TIMEOUT);
     assert!(cluster.is_leader(1), "{}", cluster.describe());
     assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })), "{:?}", cluster.reply(read));
+}
+
+/// The operator's transfer has held writes for its whole timeout, and the leader's own would hold them again.
+#[test]
+fn sick_leader_takes_writes_for_a_while_after_a_failed_transfer() {
+    let mut cluster = led_by_1(Cluster::with_config(3, config()));
+    let is_lost = |letter: &Letter| letter.to == 3 && matches!(letter.body(), Some(Body::TimeoutNow));
+    let transfer = cluster.transfer(1, Some(3));
+    cluster.step(1, Input::DiskFull { is_full: true });
+    while cluster.reply(transfer).is_none() {
+        cluster.run_but(10, is_lost);
+    }
+    cluster.run_but(TIMEOUT / 2, is_lost);
+    assert!(cluster.is_leader(1) && cluster.metrics(1).transfer_to.is_none(), "{}", cluster.describe());
+    await_leader(&mut cluster, 2, STALL, is_lost);
 }
 
 /// Without health reports, nodes 4 and 5 each rank the other first.

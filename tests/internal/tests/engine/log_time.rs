@@ -161,6 +161,23 @@ fn correction_of_slow_clocks_reaches_log_time_before_the_next_command() {
     }
 }
 
+/// A leader still takes the forwarded writes that were in flight when it began a transfer.
+#[test]
+fn correction_of_slow_clocks_holds_forwarded_writes_during_a_transfer() {
+    for (ms, is_appended) in [(0, true), (HOUR_MS, false)] {
+        let mut cluster = reporting(3);
+        cluster.write(2, 1);
+        let before = write(&mut cluster, 1);
+        cluster.write(2, 2);
+        let in_flight = cluster.intercept(|letter| letter.from == 2);
+        cluster.transfer(1, Some(3));
+        (1..=3).for_each(|id| set_clock(&mut cluster, id, after_noon(before + ms)));
+        let last = cluster.metrics(1).last;
+        in_flight.into_iter().for_each(|letter| cluster.deliver(letter));
+        assert_eq!(last < cluster.metrics(1).last, is_appended, "{ms} ms");
+    }
+}
+
 #[test]
 fn log_time_follows_a_majority_without_the_leader() {
     let mut cluster = reporting(3);

@@ -121,17 +121,33 @@ fn earlier_leader_does_not_vouch_for_the_commits_of_a_later_one() {
     }
 }
 
+/// A witness that wins must transfer leadership, which prolongs the failover.
 #[test]
-fn deposed_leader_does_not_serve_a_read_request_of_its_own_term() {
+fn witness_waits_longer_than_any_election_timeout_of_a_full_voter() {
+    let mut cluster = layout("abC", 0);
+    [1, 2].into_iter().for_each(|id| cluster.crash(id));
+    let mut campaigns = Vec::new();
+    for ms in 0..30 * TIMEOUT {
+        cluster.run_timers(1);
+        campaigns.extend(cluster.letters().any(Letter::is_vote_request).then_some(ms));
+        cluster.lose_all();
+    }
+    let is_late = |[one, next]: &[u64; 2]| one + TIMEOUT <= *next;
+    assert!(15 <= campaigns.len() && campaigns.array_windows().all(is_late), "{campaigns:?}");
+}
+
+#[test]
+fn deposed_leader_responds_to_no_read_request_or_commit_query_of_its_own_term() {
     let mut cluster = layout("aab", 2);
     let term = cluster.term(1);
     cluster.isolate(&[1]);
     cluster.run(3 * TIMEOUT);
     cluster.heal();
     cluster.receive(1, 2, Message::new(term, Body::ReadRequest { read: 9, by_lease: false }));
-    assert!(
-        cluster.letters().all(|letter| !matches!(letter.body(), Some(Body::ReadResponse { read: 9, .. })))
-    );
+    cluster.receive(1, 2, Message::new(term, Body::CommitQuery { request_id: 9 }));
+    let is_response =
+        |body: &Body<_>| matches!(body, Body::ReadResponse { .. } | Body::CommitQueryResponse { .. });
+    assert!(!cluster.letters().filter_map(Letter::body).any(is_response));
 }
 
 #[test]

@@ -374,6 +374,18 @@ async fn snapshot_for_a_peer_is_removed_on_both_sides() {
     assert!(nodes.has_caught_up(3));
 }
 
+/// Members are often added or replaced one after another, and each transfer may outlast the expiry.
+#[tokio::test(start_paused = true)]
+async fn snapshot_stays_for_the_next_peer_after_a_long_transfer() {
+    let mut nodes = Nodes::with_lagging_node(Config::default()).await;
+    nodes.disk(3).install_ms = 2 * EXPIRY_MS;
+    nodes.restart(3).await;
+    run_for_ms(2 * EXPIRY_MS + 2000).await;
+    assert!(nodes.has_caught_up(3) && nodes.has_snapshot(1));
+    run_for_ms(EXPIRY_MS).await;
+    assert!(!nodes.has_snapshot(1));
+}
+
 /// Without the snapshot, a state that is ahead of its log means that the log has lost entries.
 #[tokio::test(start_paused = true)]
 async fn installed_snapshot_stays_until_the_log_is_purged_up_to_it() {

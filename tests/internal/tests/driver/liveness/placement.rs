@@ -135,6 +135,23 @@ fn leader_that_cannot_reach_a_required_zone_yields_to_one_that_can() {
     }
 }
 
+/// On a host, node 3 still hears its leader's host, and wakes no node. A read would wake the leader, so the client only writes.
+#[test]
+fn idle_leader_that_no_longer_hears_a_zone_yields_once_it_rejects_a_write() {
+    with_layout("aab", 2, async |fleet, leader| {
+        fleet.world.let_pass(10 * TIMEOUT).await;
+        fleet.network.cut_one_way(3, 1);
+        fleet.world.let_pass(20 * TIMEOUT).await;
+        for _ in 0..10 {
+            if leader.write(1).await.is_ok() {
+                return;
+            }
+            fleet.world.let_pass(TIMEOUT).await;
+        }
+        panic!("{:?}: {:?}", fleet.mode, fleet.leader(1));
+    });
+}
+
 /// Node 4 responds, but has filled its held log and accepts no more entries. Only node 5 reaches node 2, and node 3 would claim first.
 #[test]
 fn leader_that_reaches_only_a_sick_second_zone_yields() {
