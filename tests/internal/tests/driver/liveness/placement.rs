@@ -1,7 +1,7 @@
 //! Sick nodes and links in clusters with witnesses or zones.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -135,20 +135,20 @@ fn leader_that_cannot_reach_a_required_zone_yields_to_one_that_can() {
     }
 }
 
-/// On a host, node 3 still hears its leader's host, and wakes no node. A read would wake the leader, so the client only writes.
+/// On a host, the leader quiesces during the outage, and has no tick at which to ask whether node 2 reaches the zone.
 #[test]
-fn idle_leader_that_no_longer_hears_a_zone_yields_once_it_rejects_a_write() {
+fn idle_leader_that_rejects_a_write_for_a_lost_zone_invites_another_voter() {
     with_layout("aab", 2, async |fleet, leader| {
-        fleet.world.let_pass(10 * TIMEOUT).await;
-        fleet.network.cut_one_way(3, 1);
-        fleet.world.let_pass(20 * TIMEOUT).await;
-        for _ in 0..10 {
-            if leader.write(1).await.is_ok() {
-                return;
-            }
-            fleet.world.let_pass(TIMEOUT).await;
-        }
-        panic!("{:?}: {:?}", fleet.mode, fleet.leader(1));
+        fleet.kill(3);
+        fleet.world.let_pass(40 * TIMEOUT).await;
+        let has_invited = Arc::new(AtomicBool::new(false));
+        let seen = has_invited.clone();
+        fleet.set_filter(move |_, _, message| {
+            seen.fetch_or(matches!(message.body, Body::TrialInvitation { .. }), Ordering::Relaxed);
+            true
+        });
+        assert!(matches!(leader.write(1).await, Err(WriteError::ZonesUnavailable { .. })));
+        fleet.soon("an invitation", || has_invited.load(Ordering::Relaxed)).await;
     });
 }
 
