@@ -141,4 +141,19 @@ mod tests {
         assert!(delivers(1, 6, heartbeat()));
         assert_eq!(peer.reason(), None);
     }
+
+    #[test]
+    fn entries_share_the_buffer_of_their_batch_only_if_they_are_large_and_fill_it() {
+        for (sizes, is_shared) in [(&[100][..], false), (&[LARGE_BYTES], true), (&[LARGE_BYTES; 2], false)] {
+            let (mut writer, mut batch) = (BatchWriter::default(), Vec::new());
+            for size in sizes {
+                let entries = vec![Entry::new(LogId::new(5, 1), Payload::Command("x".repeat(*size)))].into();
+                let message = Message::new(5, Body::Append { prev: LogId::ZERO, entries, commit: 0 });
+                writer.push::<Text, PostcardCodec>(&message, &mut batch).unwrap();
+            }
+            let batch = Bytes::from(batch);
+            let messages = Undecodable::default().decode::<Text, PostcardCodec>(batch.clone()).unwrap();
+            assert_eq!((messages.len(), !batch.is_unique()), (sizes.len(), is_shared), "{sizes:?}");
+        }
+    }
 }
