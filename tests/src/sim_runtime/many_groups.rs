@@ -143,7 +143,13 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         let is_quiesced = |group: SimGroup<C, S>| {
             let mut nodes = group.nodes().into_iter().map(|node| node.raft.metrics().latest());
             // A removed node only waits for its stores to be deleted. So does an empty one, whose addition ended after its invitation.
-            nodes.all(|node| node.is_resting || node.standing == Standing::Removed || node.term == 0)
+            // One whose addition was discarded keeps asking the members, because the addition may be repeated.
+            let members = group.find_leader().map(|id| group.metrics(id).membership.membership.clone());
+            let is_unlisted = |id| members.as_ref().is_some_and(|members| !members.is_member(id));
+            nodes.all(|node| {
+                let is_discarded = node.standing == Standing::Outsider && is_unlisted(node.id);
+                node.is_resting || node.standing == Standing::Removed || node.term == 0 || is_discarded
+            })
         };
         let all_quiesced = || self.groups().into_iter().all(is_quiesced).then_some(());
         self.until(RECOVERY_MAX, "all groups to quiesce", all_quiesced).await;
