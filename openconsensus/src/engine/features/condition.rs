@@ -121,7 +121,10 @@ impl<C: TypeConfig> View<'_, C> {
         }
         // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.
         if peer.quiescence.is_absent() || peer.silent_since(now, self.leader.since) + timeout <= now {
-            let stalled_at = peer.report.and_then(|received| received.stalled_at);
+            // A stall that has ended explains the silence only until the peer has responded again.
+            let silent_since = peer.silent_since(now, self.leader.since);
+            let stalled_at =
+                peer.report.and_then(|it| it.stalled_at.filter(|at| *at == it.at || silent_since <= *at));
             let is_stalled = stalled_at.is_some_and(|at| now < at + timeout * REPORT_TIMEOUTS);
             if is_stalled { Reach::DiskStalled } else { Reach::Silent }
         } else if peer.liveness.is_unreachable && !peer.quiescence.is_quiesced() {

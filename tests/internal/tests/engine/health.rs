@@ -103,6 +103,9 @@ fn node_whose_stall_has_just_ended_is_not_unreachable() {
     assert_eq!(health(&cluster, 3).fault, Some(HealthFault::DiskStalled));
     cluster.run(TIMEOUT);
     assert_eq!(health(&cluster, 3).fault, None);
+    cluster.crash(3);
+    cluster.run(TIMEOUT + TIMEOUT / 4);
+    assert_eq!(health(&cluster, 3).fault, Some(HealthFault::Unreachable));
 }
 
 #[test]
