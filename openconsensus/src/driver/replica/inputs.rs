@@ -216,7 +216,9 @@ impl<C: TypeConfig> Replica<C> {
             }
             FromHost::Probe(fault) => self.engine.probe_store(now, fault),
             FromHost::Successors(reply) => {
-                drop(reply.send((self.engine.committed(), self.engine.best_successors(now))))
+                // The engine learns of a new verdict only after this visit.
+                let host_stall = self.shares.as_ref().and_then(|it| it.host_stall(now));
+                drop(reply.send((self.engine.committed(), self.engine.best_successors(now, host_stall))))
             }
             FromHost::Change(request) => {
                 let input = self.requests.input(*request);

@@ -175,6 +175,11 @@ impl<C: TypeConfig> Shares<C> {
         has_changed
     }
 
+    /// The stall that all groups of the host share.
+    pub(super) fn host_stall(&self, now: Instant) -> Option<HealthFault> {
+        self.host.stalls.on_visit(now, |_| false)
+    }
+
     #[cold]
     pub(super) fn report_log(&mut self, engine: &Engine<C>) {
         self.reported_bytes = engine.log_bytes();

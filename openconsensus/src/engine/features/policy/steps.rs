@@ -79,9 +79,14 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The voters that could take over at once, and that none excels, with their match indexes. Empty on a follower, during a transfer,
-    /// and while this leader prepares a snapshot for a peer.
-    pub(crate) fn best_successors(&self, now: Instant) -> Vec<(C::NodeId, Index)> {
-        let is_free = !self.policy.prepares_snapshot(&self.node_view(now));
+    /// and while the `host_stall` may be due to a snapshot that this leader prepares for a peer.
+    pub(crate) fn best_successors(
+        &self,
+        now: Instant,
+        host_stall: Option<HealthFault>,
+    ) -> Vec<(C::NodeId, Index)> {
+        let is_free = host_stall != Some(HealthFault::ApplyStalled)
+            || !self.policy.prepares_snapshot(&self.node_view(now));
         let Some(view) = self.view(now).filter(|view| is_free && view.leader.transfer.is_none()) else {
             return Vec::new();
         };

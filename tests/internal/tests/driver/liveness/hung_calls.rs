@@ -111,27 +111,45 @@ fn leader_stays_while_writes_wait_for_the_snapshot_of_a_peer_and_names_that_call
     });
 }
 
+/// Host 1 leads three groups, and opens the first one's snapshot for a peer. Returns the leader of the second.
+async fn opening_for_a_peer(fleet: &Fleet) -> Raft<Counter> {
+    let mut leaders = join_all((1..=3).map(|group| fleet.bootstrap(group, &[1, 2, 3, 4, 5]))).await;
+    fleet.kill(3);
+    fleet.world.let_pass(TIMEOUT * 10).await;
+    leaders[0].write(1).await.unwrap();
+    let last = leaders[0].snapshot().await.unwrap().last.index;
+    leaders[0].purge_log(last).await.unwrap();
+    *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() = Some((ms(600_000), fleet.world.any()));
+    fleet.restart(3).await;
+    fleet.world.let_pass(TIMEOUT * 10).await;
+    leaders.remove(1)
+}
+
+fn has_moved(fleet: &Fleet, group: u64) -> bool {
+    fleet.leader(group).is_some_and(|leader| leader.id != 1)
+}
+
 /// The call occupies a database that all groups share. A successor would stall its own host, and hand the group back.
 #[test]
 fn stalled_host_keeps_the_leader_that_opens_a_snapshot_for_a_peer_until_that_call_counts_as_hung() {
     simulate(&[Mode::Hosted], config(), async |fleet| {
-        let mut leaders = join_all((1..=3).map(|group| fleet.bootstrap(group, &[1, 2, 3, 4, 5]))).await;
-        fleet.kill(3);
-        fleet.world.let_pass(TIMEOUT * 10).await;
-        leaders[0].write(1).await.unwrap();
-        let last = leaders[0].snapshot().await.unwrap().last.index;
-        leaders[0].purge_log(last).await.unwrap();
-        *fleet.replica(1, 1).unwrap().count.open_time.lock().unwrap() =
-            Some((ms(600_000), fleet.world.any()));
-        fleet.restart(3).await;
-        fleet.world.let_pass(TIMEOUT * 10).await;
+        let busy = opening_for_a_peer(fleet).await;
         (2..=3).for_each(|group| fleet.replica(group, 1).unwrap().apply_faults.stall());
-        let busy = leaders.remove(1);
         fleet.spawn(async move { busy.write(1).await });
-        let has_moved = |group| fleet.leader(group).is_some_and(|leader| leader.id != 1);
-        fleet.until(ms(15_000), ms(100), "the idle group to move", &|| has_moved(3)).await;
+        fleet.until(ms(15_000), ms(100), "the idle group to move", &|| has_moved(fleet, 3)).await;
         fleet.world.let_pass(TIMEOUT * 10).await;
-        assert!(!has_moved(1));
-        fleet.until(ms(30_000), ms(100), "the hung group to move", &|| has_moved(1)).await;
+        assert!(!has_moved(fleet, 1));
+        fleet.until(ms(30_000), ms(100), "the hung group to move", &|| has_moved(fleet, 1)).await;
+    });
+}
+
+#[test]
+fn host_with_a_stalled_log_also_moves_the_leader_that_opens_a_snapshot() {
+    simulate(&[Mode::Hosted], config(), async |fleet| {
+        let busy = opening_for_a_peer(fleet).await;
+        (1..=3).for_each(|group| fleet.replica(group, 1).unwrap().log_faults.stall());
+        fleet.spawn(async move { busy.write(1).await });
+        fleet.until(ms(15_000), ms(100), "the idle group to move", &|| has_moved(fleet, 3)).await;
+        fleet.until(TIMEOUT * 2, ms(10), "the opening group to move", &|| has_moved(fleet, 1)).await;
     });
 }
