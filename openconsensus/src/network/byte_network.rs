@@ -242,8 +242,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
 /// Decoded entries keep their bytes. A slice of a server's read buffer would pin all of that buffer, which no limit counts, and make the
 /// server allocate a new one for each request.
 fn without_slack(request: Bytes) -> Bytes {
+    /// A request keeps its buffer if the unused part is at most this fraction (1/8) of its length.
+    const SLACK_DIVISOR: usize = 8;
     match request.try_into_mut() {
-        Ok(unique) if unique.capacity() - unique.len() <= unique.len() / 8 => unique.freeze(),
+        Ok(unique) if unique.capacity() - unique.len() <= unique.len() / SLACK_DIVISOR => unique.freeze(),
         Ok(oversized) => Bytes::copy_from_slice(&oversized),
         Err(shared) => Bytes::copy_from_slice(&shared),
     }
