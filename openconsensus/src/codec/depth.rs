@@ -55,8 +55,8 @@ impl<'a, T> Limited<'a, T> {
     }
 }
 
-/// The error that the decoded type sees. That of postcard has one byte, and shares a word with the value in a `Result`. Each `?` then
-/// moves the value in unaligned pieces, which stalls the CPU for a seventh of the time that a list of small structs takes.
+/// The error that the decoded type sees. Postcard's own error is one byte, so in a `Result` it shares a word with the value, and each `?`
+/// copies the value in unaligned pieces. Aligning the error saves a seventh of the time to decode a list of small structs.
 #[derive(Debug)]
 #[repr(align(8))]
 struct Aligned<E>(E);

@@ -316,7 +316,7 @@ impl<C: TypeConfig> LogClock<C> {
         membership: &Membership<C>,
         age_max: Duration,
     ) -> (LogTime, LogTime) {
-        // The responses that end a wait must also cause the jump, or that would follow the commands which have waited for it.
+        // An awaited response counts at any age. Otherwise the wait could end without the jump, which would then shorten new leases.
         let counts = |it: &&PeerClock| {
             self.is_awaited(it) || self.now.saturating_duration_since(it.received) <= age_max
         };
