@@ -147,6 +147,8 @@ struct InflightAppend {
 pub(super) struct Matched {
     /// A snapshot that the peer no longer needs.
     pub(super) obsolete: Option<SnapshotId>,
+    /// The peer has all entries of that snapshot, so this acknowledgement has overtaken the response to the transfer.
+    pub(super) has_installed: bool,
     /// The peer has received a message that was sent in this heartbeat round or later.
     pub(super) acked_in_round: Option<u64>,
 }
@@ -319,10 +321,11 @@ impl Progress {
         match self.state {
             ProgressState::Replicate => {}
             ProgressState::Probe => self.replicate(),
-            ProgressState::Snapshot { id, .. } => {
+            ProgressState::Snapshot { id, pending } => {
                 // The log still has all entries that the peer lacks, so it needs no snapshot.
                 if purged <= self.matched {
                     result.obsolete = Some(id);
+                    result.has_installed = pending <= self.matched;
                     self.replicate();
                 }
             }

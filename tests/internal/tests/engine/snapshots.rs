@@ -7,7 +7,7 @@ use openconsensus::wire::Body;
 use openconsensus::{
     Config, Index, LogId, MembershipChange, PurgeError, SnapshotError, SnapshotPolicy, Tuning,
 };
-use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, nodes};
+use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, What, nodes};
 
 /// Builds snapshots only on request, and purges the whole log up to them.
 fn manual() -> Config {
@@ -225,6 +225,33 @@ fn failed_builds_and_installs_are_retried_with_backoff() {
     cluster.node_mut(3).is_installing_slow = false;
     cluster.run(12_000);
     assert_eq!(cluster.commands(3), [0, 1, 2]);
+    assert_eq!(cluster.metrics(1).counters.snapshots_sent, 1);
+}
+
+#[test]
+fn transfer_counts_once_if_an_acknowledgement_overtakes_its_response() {
+    let mut cluster = with_commands(3, manual(), 0, &[]);
+    cluster.write(1, 7);
+    let delayed = cluster.intercept(|letter| letter.to == 3 && letter.is_append()).remove(0);
+    cluster.isolate(&[3]);
+    write(&mut cluster, 2);
+    cluster.build_snapshot(1);
+    cluster.heal();
+    let mut responses = Vec::new();
+    for _ in 0..10 {
+        cluster.time_out(1);
+        while let Some(letter) = cluster.take_oldest() {
+            match letter.what {
+                What::SnapshotAnswer { .. } => responses.push(letter),
+                What::Message(_) | What::Snapshot { .. } => cluster.deliver(letter),
+            }
+        }
+    }
+    assert_eq!((responses.len(), cluster.commands(3).len()), (1, 3));
+    cluster.deliver(delayed);
+    cluster.settle();
+    assert_eq!(cluster.metrics(1).counters.snapshots_sent, 1);
+    cluster.deliver(responses.remove(0));
     assert_eq!(cluster.metrics(1).counters.snapshots_sent, 1);
 }
 

@@ -54,12 +54,16 @@ impl<C: TypeConfig> Leader<C> {
         match result {
             AppendResult::Matched { matched } => {
                 // `contradicts_role` has dropped acknowledgements beyond the end of the log.
-                let Matched { obsolete, acked_in_round } = progress.on_matched(matched, purged);
+                let Matched { obsolete, has_installed, acked_in_round } =
+                    progress.on_matched(matched, purged);
                 progress.liveness.contact = progress
                     .liveness
                     .contact
                     .max(acked_in_round.and_then(|round| self.rounds.sent_at(round)));
-                cx.effects.snapshots.extend(obsolete.map(|id| SnapshotEffect::Discard { id }));
+                if let Some(id) = obsolete {
+                    cx.counters.snapshots_sent += u64::from(has_installed);
+                    cx.effects.snapshots.push(SnapshotEffect::Discard { id });
+                }
             }
             AppendResult::Conflict { rejected, hint } => {
                 if progress.on_conflict(now, rejected, cx.config.heartbeat_interval_ms()) {
