@@ -280,7 +280,7 @@ impl<C: TypeConfig> Replica<C> {
             self.engine.step(now, Input::Wake);
         }
         if self.engine.is_waking() || self.holds_for_callers(now) {
-            // Waking takes one round trip, and group commit usually less than one fsync. Even a `try_write` waits that long.
+            // Waking takes one round trip, and a hold for group commit is short. Even a `try_write` waits that long.
             self.has_writes = true;
             return;
         }

@@ -1,11 +1,11 @@
-//! Group commit on a slow log. A group on a host never holds writes, so it is the yardstick.
+//! Group commit. A group on a host never holds writes, so it is the yardstick.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use fastrand::Rng;
 use futures::{StreamExt, stream};
-use openconsensus::Config;
+use openconsensus::{Config, Tuning};
 use openconsensus_tests::LinkFaults;
 
 use super::fleet::{Fleet, Mode, ms, simulate};
@@ -21,17 +21,33 @@ struct Load {
     round_trip_us: u64,
     /// Writes go to the first so many voters.
     nodes: u64,
+    /// That of the leader, and that of the followers.
+    fsync_us: [u64; 2],
+    /// The time to apply one entry.
+    apply_us: u64,
     time: Duration,
 }
 
-const LOAD: Load = Load { writers: 8, pause_us: 50, round_trip_us: 200, nodes: 1, time: ms(200) };
+const LOAD: Load = Load {
+    writers: 8,
+    pause_us: 50,
+    round_trip_us: 200,
+    nodes: 1,
+    fsync_us: [FSYNC.as_micros() as u64; 2],
+    apply_us: 0,
+    time: ms(200),
+};
 
 impl Load {
     async fn start(self, fleet: &Fleet) {
         fleet.bootstrap(1, &[1, 2, 3]).await.write(1).await.unwrap();
         let delay = Duration::from_micros(self.round_trip_us / 2);
         fleet.network.set_faults(LinkFaults { delay: delay..delay, ..LinkFaults::default() });
-        (1..=3).for_each(|id| fleet.replica(1, id).unwrap().log_faults.slow_down(FSYNC));
+        for id in 1..=3 {
+            let replica = fleet.replica(1, id).unwrap();
+            replica.log_faults.slow_down(Duration::from_micros(self.fsync_us[usize::from(id != 1)]));
+            replica.apply_faults.slow_down_entries(Duration::from_micros(self.apply_us));
+        }
         fleet.world.let_pass(ms(100)).await;
     }
 
@@ -64,9 +80,13 @@ impl Load {
 
     /// The mean latency with group commit, over that without it.
     fn ratio(self) -> f64 {
+        self.ratio_with(Tuning::default())
+    }
+
+    fn ratio_with(self, tuning: Tuning) -> f64 {
         let [with, without] = [Mode::Standalone, Mode::Hosted].map(|mode| {
             let mean = Cell::default();
-            simulate(&[mode], Config::default(), async |fleet| {
+            simulate(&[mode], Config { tuning: tuning.clone(), ..Config::default() }, async |fleet| {
                 self.start(fleet).await;
                 mean.set(self.mean_latency(fleet).await);
             });
@@ -80,6 +100,33 @@ impl Load {
 #[test]
 fn writers_that_return_share_one_fsync() {
     assert!(LOAD.ratio() < 0.7);
+}
+
+#[test]
+fn writers_share_the_fsync_of_a_fast_log() {
+    assert!(
+        Load { pause_us: 10, round_trip_us: 20, fsync_us: [300, 300], time: ms(50), ..LOAD }.ratio() < 0.7
+    );
+}
+
+#[test]
+fn writers_share_a_commit_that_takes_several_fsyncs_of_the_leader() {
+    assert!(Load { fsync_us: [500, 2000], time: ms(400), ..LOAD }.ratio() < 0.8);
+}
+
+#[test]
+fn leader_stops_holding_writes_that_are_faster_in_a_pipeline() {
+    let load = Load {
+        writers: 8,
+        pause_us: 10,
+        round_trip_us: 1000,
+        fsync_us: [250, 250],
+        apply_us: 130,
+        time: ms(400),
+        ..LOAD
+    };
+    // The callers then return one after another, while the state machine applies the rest.
+    assert!(load.ratio_with(Tuning { apply_entries_max: 1, ..Tuning::default() }) < 1.05);
 }
 
 #[test]
@@ -128,7 +175,20 @@ fn no_load_loses_more_than_a_twentieth() {
         for (writers, pause_us) in
             independent.into_iter().chain([(2, 50), (9, 50), (2, 1000), (9, 500), (9, 4000)])
         {
-            ratios.push(Load { writers, pause_us, round_trip_us, nodes, time: ms(2000) }.ratio());
+            ratios.push(Load { writers, pause_us, round_trip_us, nodes, time: ms(2000), ..LOAD }.ratio());
+        }
+    }
+    assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:.2?}");
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn no_load_on_a_fast_log_loses_more_than_a_twentieth() {
+    let mut ratios = Vec::new();
+    for (fsync_us, round_trip_us, apply_us) in [(300, 200, 0), (300, 3000, 0), (600, 1200, 150)] {
+        for (writers, pause_us) in [(0, 500), (0, 6000), (9, 4000)] {
+            let load = Load { writers, pause_us, round_trip_us, fsync_us: [fsync_us; 2], apply_us, ..LOAD };
+            ratios.push(Load { time: ms(2000), ..load }.ratio());
         }
     }
     assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:.2?}");
