@@ -25,6 +25,8 @@ struct Load {
     fsync_us: [u64; 2],
     /// The time to apply one entry.
     apply_us: u64,
+    /// The writes that begin in this time are not measured.
+    warm_up: Duration,
     time: Duration,
 }
 
@@ -35,6 +37,7 @@ const LOAD: Load = Load {
     nodes: 1,
     fsync_us: [FSYNC.as_micros() as u64; 2],
     apply_us: 0,
+    warm_up: Duration::ZERO,
     time: ms(200),
 };
 
@@ -52,7 +55,8 @@ impl Load {
     }
 
     async fn mean_latency(self, fleet: &Fleet) -> Duration {
-        let end = fleet.world.elapsed() + self.time;
+        let start = fleet.world.elapsed() + self.warm_up;
+        let end = start + self.time;
         let random = RefCell::new(Rng::with_seed(1));
         let latencies = RefCell::new(Vec::new());
         let pause = async || {
@@ -63,7 +67,7 @@ impl Load {
         let write = async |number: u64| {
             let began = fleet.world.elapsed();
             fleet.live(1, 1 + number % self.nodes).unwrap().write(1).await.unwrap();
-            latencies.borrow_mut().push(fleet.world.elapsed() - began);
+            latencies.borrow_mut().extend((start <= began).then(|| fleet.world.elapsed() - began));
         };
         let writer = async |number| {
             while pause().await {
@@ -102,31 +106,38 @@ fn writers_that_return_share_one_fsync() {
     assert!(LOAD.ratio() < 0.7);
 }
 
+/// The first trial of long holds lasts from about 130 to 200 ms.
+const THROUGH_A_TRIAL: Load = Load { pause_us: 10, warm_up: ms(220), time: ms(30), ..LOAD };
+
 #[test]
 fn writers_share_the_fsync_of_a_fast_log() {
-    assert!(
-        Load { pause_us: 10, round_trip_us: 20, fsync_us: [300, 300], time: ms(50), ..LOAD }.ratio() < 0.7
-    );
+    assert!(Load { writers: 4, round_trip_us: 20, fsync_us: [450, 450], ..THROUGH_A_TRIAL }.ratio() < 0.7);
 }
 
 #[test]
 fn writers_share_a_commit_that_takes_several_fsyncs_of_the_leader() {
-    assert!(Load { fsync_us: [500, 2000], time: ms(400), ..LOAD }.ratio() < 0.8);
+    assert!(Load { writers: 16, fsync_us: [500, 1500], ..THROUGH_A_TRIAL }.ratio() < 0.8);
 }
 
 #[test]
 fn leader_stops_holding_writes_that_are_faster_in_a_pipeline() {
-    let load = Load {
-        writers: 8,
-        pause_us: 10,
-        round_trip_us: 1000,
-        fsync_us: [250, 250],
-        apply_us: 130,
-        time: ms(400),
-        ..LOAD
-    };
+    let load =
+        Load { writers: 12, round_trip_us: 1000, fsync_us: [250, 250], apply_us: 90, ..THROUGH_A_TRIAL };
     // The callers then return one after another, while the state machine applies the rest.
     assert!(load.ratio_with(Tuning { apply_entries_max: 1, ..Tuning::default() }) < 1.05);
+}
+
+#[test]
+fn burst_on_a_fast_log_does_not_delay_the_next_write() {
+    simulate(&[Mode::Standalone], Config::default(), async |fleet| {
+        Load { fsync_us: [300, 300], ..LOAD }.start(fleet).await;
+        let leader = fleet.live(1, 1).unwrap();
+        for _ in 0..10 {
+            futures::future::try_join_all((0..8).map(|_| leader.write(1))).await.unwrap();
+            fleet.within(Duration::from_micros(700), "a write after a burst", leader.write(1)).await.unwrap();
+            fleet.world.let_pass(ms(50)).await;
+        }
+    });
 }
 
 #[test]
@@ -183,13 +194,10 @@ fn no_load_loses_more_than_a_twentieth() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn no_load_on_a_fast_log_loses_more_than_a_twentieth() {
-    let mut ratios = Vec::new();
-    for (fsync_us, round_trip_us, apply_us) in [(300, 200, 0), (300, 3000, 0), (600, 1200, 150)] {
-        for (writers, pause_us) in [(0, 500), (0, 6000), (9, 4000)] {
-            let load = Load { writers, pause_us, round_trip_us, fsync_us: [fsync_us; 2], apply_us, ..LOAD };
-            ratios.push(Load { time: ms(2000), ..load }.ratio());
-        }
+fn trials_cost_no_steady_load_more_than_a_twentieth() {
+    for (writers, pause_us, round_trip_us) in [(0, 200, 200), (0, 200, 3000), (16, 2000, 200), (32, 50, 5000)]
+    {
+        let load = Load { writers, pause_us, round_trip_us, fsync_us: [300, 300], time: ms(600), ..LOAD };
+        assert!(load.ratio() < 1.05);
     }
-    assert!(ratios.iter().all(|ratio| *ratio < 1.05), "{ratios:.2?}");
 }
