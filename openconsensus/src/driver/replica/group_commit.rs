@@ -154,6 +154,9 @@ impl<C: TypeConfig> Replica<C> {
             batch.has_held_before_commit |= batch.uncommitted.is_some();
             return true;
         }
+        if has_expired && batch.has_held {
+            state.trials.on_expired();
+        }
         match state.previous.take().filter(|batch| batch.has_held) {
             Some(batch) if has_expired || batch.has_held_before_commit => state.on_miss(now, batch.fsync),
             Some(_) => state.on_hit(),

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The time over which the leader measures a rate, and so the length of a trial.
+/// The time over which the leader measures a rate, and so the shortest trial.
 const WINDOW: Duration = Duration::from_millis(64);
 
 /// A longer gap between two batches is a stall or a lull, which says nothing about holds. It counts as this long.
@@ -14,11 +14,14 @@ const GAP_MAX: Duration = Duration::from_millis(5);
 /// In callers per second. A lighter load has little to gain, and a trial would delay too large a share of it.
 const RATE_MIN: f64 = 4000.0;
 
-/// A smaller gain may be noise, and is not worth the holds that expire.
+/// A smaller gain may be noise.
 const GAIN_MIN: f64 = 1.125;
 
-/// How long a trial that succeeds stays valid.
-const KEPT_FOR: Duration = Duration::from_secs(2);
+/// A hold that expires makes the slowest writes slower, so it counts as this much further time.
+const EXPIRY_PENALTY: Duration = Duration::from_millis(5);
+
+/// A trial that lasts this long has succeeded. The leader then measures the rate without long holds again.
+const TRIAL_MAX: Duration = Duration::from_secs(2);
 
 /// The wait after a trial that fails grows by this factor. At its limit, trials take less than a hundredth of the time.
 const BACKOFF_FACTOR: u32 = 4;
@@ -32,16 +35,22 @@ pub(super) struct Trials {
 
 #[derive(Clone, Copy)]
 enum Phase {
-    Off { until: Instant },
-    Trying { rate_without: f64 },
-    On { until: Instant },
+    Off {
+        until: Instant,
+    },
+    On {
+        until: Instant,
+        rate_min: f64,
+        /// The callers of this trial beyond those that `rate_min` asks for.
+        surplus: f64,
+    },
 }
 
 struct Window {
     began: Instant,
     submitted: Instant,
     callers: u64,
-    /// The sum of the gaps between batches.
+    /// The sum of the gaps between batches, and of any penalties.
     busy: Duration,
 }
 
@@ -57,7 +66,7 @@ impl Trials {
     }
 
     pub(super) fn holds_long(&self) -> bool {
-        !matches!(self.phase, Phase::Off { .. })
+        matches!(self.phase, Phase::On { .. })
     }
 
     /// Counts a batch. A trial begins only if the leader `may_try`.
@@ -71,22 +80,33 @@ impl Trials {
 
     fn end_window(&mut self, now: Instant, may_try: bool) {
         let Window { began, callers, busy, .. } = std::mem::replace(&mut self.window, Window::new(now));
-        let is_steady = RATE_MIN <= callers as f64 / (now - began).as_secs_f64();
-        let rate = callers as f64 / busy.as_secs_f64();
+        let (callers, busy) = (callers as f64, busy.as_secs_f64());
+        let is_steady = RATE_MIN <= callers / (now - began).as_secs_f64();
         // The next window may include the start of a load, and so have too low a rate to compare with.
         let after_next = now + 2 * WINDOW;
-        match self.phase {
-            Phase::Off { until } if !is_steady => self.phase = Phase::Off { until: until.max(after_next) },
-            Phase::Off { until } if until <= now && may_try => {
-                self.phase = Phase::Trying { rate_without: rate }
+        match &mut self.phase {
+            Phase::Off { until } if !is_steady => *until = after_next.max(*until),
+            Phase::Off { until } if *until <= now && may_try => {
+                self.phase =
+                    Phase::On { until: now + TRIAL_MAX, rate_min: GAIN_MIN * callers / busy, surplus: 0.0 };
             }
-            Phase::Trying { rate_without } if is_steady && GAIN_MIN * rate_without <= rate => {
-                (self.phase, self.backoff) = (Phase::On { until: now + KEPT_FOR }, WINDOW);
+            Phase::Off { .. } => {}
+            Phase::On { until, rate_min, surplus } => {
+                *surplus += callers - *rate_min * busy;
+                if *surplus < 0.0 {
+                    self.back_off(now);
+                } else if !is_steady {
+                    self.phase = Phase::Off { until: after_next };
+                } else if *until <= now {
+                    (self.phase, self.backoff) = (Phase::Off { until: now }, WINDOW);
+                }
             }
-            Phase::Trying { .. } => self.back_off(now),
-            Phase::On { .. } if !is_steady => self.phase = Phase::Off { until: after_next },
-            Phase::On { until } if until <= now => self.phase = Phase::Off { until },
-            Phase::Off { .. } | Phase::On { .. } => {}
+        }
+    }
+
+    pub(super) fn on_expired(&mut self) {
+        if self.holds_long() {
+            self.window.busy += EXPIRY_PENALTY;
         }
     }
 

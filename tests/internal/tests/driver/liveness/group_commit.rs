@@ -106,7 +106,7 @@ fn writers_that_return_share_one_fsync() {
     assert!(LOAD.ratio() < 0.7);
 }
 
-/// The first trial of long holds lasts from about 130 to 200 ms.
+/// The first trial of long holds begins after about 130 ms, and is first judged after 200 ms.
 const THROUGH_A_TRIAL: Load = Load { pause_us: 10, warm_up: ms(220), time: ms(30), ..LOAD };
 
 #[test]
