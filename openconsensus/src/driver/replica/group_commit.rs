@@ -19,8 +19,11 @@ use trials::Trials;
 /// The timers of a runtime are too coarse for a faster log.
 const FSYNC_MIN: Duration = Duration::from_micros(500);
 
-/// The fsyncs of a fast log. A long hold treats them as if they took the end of this range.
+/// The fsyncs of a fast log.
 const FAST: Range<Duration> = Duration::from_micros(100)..Duration::from_millis(2);
+
+/// A long hold may last as long as if an fsync took this time.
+const LONG_HOLD_FSYNC: Duration = Duration::from_millis(4);
 
 /// The time of a larger batch depends on its size, so the log should not idle.
 const BYTES_MAX: u64 = 128 << 10;
@@ -71,7 +74,7 @@ impl GroupCommit {
         if !held_long {
             self.misses = 0;
         }
-        Some(fsync.max(FAST.end))
+        Some(fsync.max(LONG_HOLD_FSYNC))
     }
 
     pub(super) fn on_failed_call(&mut self, now: Instant) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_millis(64);
 
 /// A longer gap between two batches is a stall or a lull, which says nothing about holds. It counts as this long.
-const GAP_MAX: Duration = Duration::from_millis(5);
+const GAP_MAX: Duration = Duration::from_millis(8);
 
 /// In callers per second. A lighter load has little to gain, and a trial would delay too large a share of it.
 const RATE_MIN: f64 = 4000.0;
@@ -17,20 +17,26 @@ const RATE_MIN: f64 = 4000.0;
 /// A smaller gain may be noise.
 const GAIN_MIN: f64 = 1.125;
 
+/// A trial may fall short of that gain by this share of one window's callers, because its first holds only gather them.
+const CREDIT: f64 = 0.25;
+
 /// A hold that expires makes the slowest writes slower, so it counts as this much further time.
 const EXPIRY_PENALTY: Duration = Duration::from_millis(5);
 
 /// A trial that lasts this long has succeeded. The leader then measures the rate without long holds again.
 const TRIAL_MAX: Duration = Duration::from_secs(2);
 
-/// The wait after a trial that fails grows by this factor. At its limit, trials take less than a hundredth of the time.
-const BACKOFF_FACTOR: u32 = 4;
+/// The wait after a trial that fails doubles up to this. Trials then take about a hundredth of the time.
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
 pub(super) struct Trials {
     phase: Phase,
     backoff: Duration,
     window: Window,
+    /// How many consecutive windows have had at least [`RATE_MIN`].
+    steady_windows: u32,
+    /// Without long holds, in callers per second. The latest window has half of the weight.
+    rate: f64,
 }
 
 #[derive(Clone, Copy)]
@@ -62,7 +68,13 @@ impl Window {
 
 impl Trials {
     pub(super) fn new(now: Instant) -> Self {
-        Self { phase: Phase::Off { until: now + 2 * WINDOW }, backoff: WINDOW, window: Window::new(now) }
+        Self {
+            phase: Phase::Off { until: now },
+            backoff: WINDOW,
+            window: Window::new(now),
+            steady_windows: 0,
+            rate: 0.0,
+        }
     }
 
     pub(super) fn holds_long(&self) -> bool {
@@ -82,21 +94,24 @@ impl Trials {
         let Window { began, callers, busy, .. } = std::mem::replace(&mut self.window, Window::new(now));
         let (callers, busy) = (callers as f64, busy.as_secs_f64());
         let is_steady = RATE_MIN <= callers / (now - began).as_secs_f64();
-        // The next window may include the start of a load, and so have too low a rate to compare with.
-        let after_next = now + 2 * WINDOW;
+        self.steady_windows = if is_steady { self.steady_windows.saturating_add(1) } else { 0 };
         match &mut self.phase {
-            Phase::Off { until } if !is_steady => *until = after_next.max(*until),
-            Phase::Off { until } if *until <= now && may_try => {
-                self.phase =
-                    Phase::On { until: now + TRIAL_MAX, rate_min: GAIN_MIN * callers / busy, surplus: 0.0 };
+            // The first may include the start of the load, and so have too low a rate.
+            Phase::Off { .. } if self.steady_windows < 2 => {}
+            Phase::Off { until } => {
+                let rate = callers / busy;
+                self.rate = if self.steady_windows == 2 { rate } else { self.rate.midpoint(rate) };
+                if *until <= now && may_try {
+                    let (rate_min, surplus) = (GAIN_MIN * self.rate, CREDIT * callers);
+                    self.phase = Phase::On { until: now + TRIAL_MAX, rate_min, surplus };
+                }
             }
-            Phase::Off { .. } => {}
             Phase::On { until, rate_min, surplus } => {
                 *surplus += callers - *rate_min * busy;
                 if *surplus < 0.0 {
                     self.back_off(now);
                 } else if !is_steady {
-                    self.phase = Phase::Off { until: after_next };
+                    self.phase = Phase::Off { until: now };
                 } else if *until <= now {
                     (self.phase, self.backoff) = (Phase::Off { until: now }, WINDOW);
                 }
@@ -112,7 +127,7 @@ impl Trials {
 
     /// Ends long holds for a while.
     pub(super) fn back_off(&mut self, now: Instant) {
-        self.backoff = BACKOFF_MAX.min(BACKOFF_FACTOR * self.backoff);
+        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
         self.phase = Phase::Off { until: now + self.backoff };
     }
 }

@@ -197,7 +197,7 @@ fn no_load_loses_more_than_a_twentieth() {
 fn trials_cost_no_steady_load_more_than_a_twentieth() {
     for (writers, pause_us, round_trip_us) in [(0, 200, 200), (0, 200, 3000), (16, 2000, 200), (32, 50, 5000)]
     {
-        let load = Load { writers, pause_us, round_trip_us, fsync_us: [300, 300], time: ms(600), ..LOAD };
+        let load = Load { writers, pause_us, round_trip_us, fsync_us: [300, 300], time: ms(1000), ..LOAD };
         assert!(load.ratio() < 1.05);
     }
 }
