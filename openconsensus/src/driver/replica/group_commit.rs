@@ -84,6 +84,7 @@ impl GroupCommit {
     fn on_hit(&mut self) {
         self.misses = self.misses.saturating_sub(1);
         self.backoff = self.backoff.div_ceil(2);
+        self.trials.on_hit();
     }
 
     fn on_miss(&mut self, now: Instant, fsync: Duration) {

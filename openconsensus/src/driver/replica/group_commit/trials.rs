@@ -26,8 +26,12 @@ const EXPIRY_PENALTY: Duration = Duration::from_millis(5);
 /// A trial that lasts this long has succeeded. The leader then measures the rate without long holds again.
 const TRIAL_MAX: Duration = Duration::from_secs(2);
 
-/// The wait after a trial that fails doubles up to this. Trials then take about a hundredth of the time.
-const BACKOFF_MAX: Duration = Duration::from_secs(16);
+/// The wait after a trial that fails grows by this factor. It grows faster if no hold was a hit, which noise does not explain.
+const BACKOFF_FACTOR: u32 = 2;
+const BACKOFF_FACTOR_WITHOUT_HIT: u32 = 16;
+
+/// Trials then take far less than a hundredth of the time.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Trials {
     phase: Phase,
@@ -49,6 +53,7 @@ enum Phase {
         rate_min: f64,
         /// The callers of this trial beyond those that `rate_min` asks for.
         surplus: f64,
+        has_hit: bool,
     },
 }
 
@@ -103,10 +108,10 @@ impl Trials {
                 self.rate = if self.steady_windows == 2 { rate } else { self.rate.midpoint(rate) };
                 if *until <= now && may_try {
                     let (rate_min, surplus) = (GAIN_MIN * self.rate, CREDIT * callers);
-                    self.phase = Phase::On { until: now + TRIAL_MAX, rate_min, surplus };
+                    self.phase = Phase::On { until: now + TRIAL_MAX, rate_min, surplus, has_hit: false };
                 }
             }
-            Phase::On { until, rate_min, surplus } => {
+            Phase::On { until, rate_min, surplus, .. } => {
                 *surplus += callers - *rate_min * busy;
                 if *surplus < 0.0 {
                     self.back_off(now);
@@ -119,6 +124,12 @@ impl Trials {
         }
     }
 
+    pub(super) fn on_hit(&mut self) {
+        if let Phase::On { has_hit, .. } = &mut self.phase {
+            *has_hit = true;
+        }
+    }
+
     pub(super) fn on_expired(&mut self) {
         if self.holds_long() {
             self.window.busy += EXPIRY_PENALTY;
@@ -127,7 +138,9 @@ impl Trials {
 
     /// Ends long holds for a while.
     pub(super) fn back_off(&mut self, now: Instant) {
-        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+        let has_hit = matches!(self.phase, Phase::On { has_hit: true, .. });
+        let factor = if has_hit { BACKOFF_FACTOR } else { BACKOFF_FACTOR_WITHOUT_HIT };
+        self.backoff = BACKOFF_MAX.min(factor * self.backoff);
         self.phase = Phase::Off { until: now + self.backoff };
     }
 }
