@@ -90,7 +90,7 @@ impl Load {
     fn ratio_with(self, tuning: Tuning) -> f64 {
         let [with, without] = [Mode::Standalone, Mode::Hosted].map(|mode| {
             let mean = Cell::default();
-            simulate(&[mode], Config { tuning: tuning.clone(), ..Config::default() }, async |fleet| {
+            simulate(&[mode], Config { tuning, ..Config::default() }, async |fleet| {
                 self.start(fleet).await;
                 mean.set(self.mean_latency(fleet).await);
             });
