@@ -36,8 +36,8 @@ fn flaw(Report { benchmark, run, .. }: &Report, first: &Run) -> Option<&'static 
         Some("was not measured on a clean checkout")
     } else if run.rounds < ROUNDS_MIN && benchmark != SINGLE_ROUND {
         Some("has too few rounds")
-    } else if run.machine.cores != first.machine.cores {
-        Some("differs from the other results in the machine's cores")
+    } else if (run.machine.cores, &run.rustc) != (first.machine.cores, &first.rustc) {
+        Some("differs from the other results in the machine's cores or in the compiler")
     } else {
         None
     }
