@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The time over which the leader measures a rate, and so the shortest trial.
+/// The time over which the leader measures a rate.
 const WINDOW: Duration = Duration::from_millis(64);
 
 /// A longer gap between two batches is a stall or a lull, which says nothing about holds. It counts as this long.
