@@ -83,8 +83,10 @@ impl GroupCommit {
 
     fn on_hit(&mut self) {
         self.misses = self.misses.saturating_sub(1);
-        self.backoff = self.backoff.div_ceil(2);
-        self.trials.on_hit();
+        // A long hold does not show that a shorter one would have been a hit.
+        if !self.trials.holds_long() {
+            self.backoff = self.backoff.div_ceil(2);
+        }
     }
 
     fn on_miss(&mut self, now: Instant, fsync: Duration) {
@@ -153,6 +155,15 @@ impl<C: TypeConfig> Replica<C> {
         let Some(state) = &mut self.group_commit else { return false };
         let Some(batch) = &mut state.previous else { return false };
         let has_expired = batch.deadline <= now;
+        if !has_expired && batch.uncommitted.is_some() && state.trials.are_callers_in_step() {
+            // The signal can outlive the writes that raised it.
+            if !self.shared.writes.is_empty() {
+                // This write is independent of the callers, so a hold would only delay it.
+                state.trials.back_off(now);
+                state.previous = None;
+            }
+            return false;
+        }
         if !has_expired && (batch.uncommitted.is_some() || self.shared.writes.expects_calls()) {
             batch.has_held = true;
             batch.has_held_before_commit |= batch.uncommitted.is_some();
@@ -161,8 +172,10 @@ impl<C: TypeConfig> Replica<C> {
         if has_expired && batch.has_held {
             state.trials.on_expired();
         }
+        let is_miss = has_expired || batch.has_held_before_commit;
+        state.trials.on_released(is_miss);
         match state.previous.take().filter(|batch| batch.has_held) {
-            Some(batch) if has_expired || batch.has_held_before_commit => state.on_miss(now, batch.fsync),
+            Some(batch) if is_miss => state.on_miss(now, batch.fsync),
             Some(_) => state.on_hit(),
             None => {}
         }

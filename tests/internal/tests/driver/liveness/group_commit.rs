@@ -54,7 +54,8 @@ impl Load {
         fleet.world.let_pass(ms(100)).await;
     }
 
-    async fn mean_latency(self, fleet: &Fleet) -> Duration {
+    /// Runs the load, and returns its latencies in ascending order.
+    async fn run(self, fleet: &Fleet) -> Vec<Duration> {
         let start = fleet.world.elapsed() + self.warm_up;
         let end = start + self.time;
         let random = RefCell::new(Rng::with_seed(1));
@@ -78,27 +79,36 @@ impl Load {
             0 => stream::iter(0..).take_while(|_| pause()).for_each_concurrent(None, &write).await,
             count => stream::iter(0..count).for_each_concurrent(None, writer).await,
         }
-        let latencies = latencies.take();
-        latencies.iter().sum::<Duration>() / latencies.len() as u32
+        let mut latencies = latencies.take();
+        latencies.sort();
+        latencies
     }
 
     /// The mean latency with group commit, over that without it.
     fn ratio(self) -> f64 {
-        self.ratio_with(Tuning::default())
+        self.ratio_of(mean, Tuning::default())
     }
 
-    fn ratio_with(self, tuning: Tuning) -> f64 {
+    fn ratio_of(self, statistic: fn(&[Duration]) -> Duration, tuning: Tuning) -> f64 {
         let [with, without] = [Mode::Standalone, Mode::Hosted].map(|mode| {
-            let mean = Cell::default();
+            let latency = Cell::default();
             simulate(&[mode], Config { tuning, ..Config::default() }, async |fleet| {
                 self.start(fleet).await;
-                mean.set(self.mean_latency(fleet).await);
+                latency.set(statistic(&self.run(fleet).await));
             });
-            mean.get()
+            latency.get()
         });
         println!("{:.3}: {with:.2?} and {without:.2?} for {self:?}", with.div_duration_f64(without));
         with.div_duration_f64(without)
     }
+}
+
+fn mean(latencies: &[Duration]) -> Duration {
+    latencies.iter().sum::<Duration>() / latencies.len() as u32
+}
+
+fn p99(latencies: &[Duration]) -> Duration {
+    latencies[latencies.len() * 99 / 100]
 }
 
 #[test]
@@ -106,7 +116,7 @@ fn writers_that_return_share_one_fsync() {
     assert!(LOAD.ratio() < 0.7);
 }
 
-/// The first trial of long holds begins after about 130 ms, and is first judged after 200 ms.
+/// The first trial of long holds begins after about 130 ms. One that fails has ended long before 220 ms.
 const THROUGH_A_TRIAL: Load = Load { pause_us: 10, warm_up: ms(220), time: ms(30), ..LOAD };
 
 #[test]
@@ -119,12 +129,41 @@ fn writers_share_a_commit_that_takes_several_fsyncs_of_the_leader() {
     assert!(Load { writers: 16, fsync_us: [500, 1500], ..THROUGH_A_TRIAL }.ratio() < 0.8);
 }
 
+/// Its callers return one after another, while the state machine applies the rest, if that takes one entry at a time.
+const PIPELINE: Load = Load {
+    writers: 12,
+    pause_us: 10,
+    round_trip_us: 1000,
+    fsync_us: [250, 250],
+    apply_us: 90,
+    time: ms(400),
+    ..LOAD
+};
+
 #[test]
 fn leader_stops_holding_writes_that_are_faster_in_a_pipeline() {
-    let load =
-        Load { writers: 12, round_trip_us: 1000, fsync_us: [250, 250], apply_us: 90, ..THROUGH_A_TRIAL };
-    // The callers then return one after another, while the state machine applies the rest.
-    assert!(load.ratio_with(Tuning { apply_entries_max: 1, ..Tuning::default() }) < 1.05);
+    assert!(PIPELINE.ratio_of(mean, Tuning { apply_entries_max: 1, ..Tuning::default() }) < 1.05);
+}
+
+#[test]
+fn long_hold_does_not_delay_an_independent_write() {
+    let load = Load { writers: 8, round_trip_us: 1000, fsync_us: [450, 450], ..THROUGH_A_TRIAL };
+    simulate(&[Mode::Standalone], Config::default(), async |fleet| {
+        load.start(fleet).await;
+        let leader = fleet.live(1, 1).unwrap();
+        let independent = async {
+            fleet.world.let_pass(ms(200)).await;
+            for _ in 0..8 {
+                // Without holds, it waits for an fsync in flight, its own fsync and a round trip.
+                fleet
+                    .within(Duration::from_micros(1950), "an independent write", leader.write(1))
+                    .await
+                    .unwrap();
+                fleet.world.let_pass(Duration::from_micros(3300)).await;
+            }
+        };
+        futures::join!(load.run(fleet), independent);
+    });
 }
 
 #[test]
@@ -199,5 +238,14 @@ fn trials_cost_no_steady_load_more_than_a_twentieth() {
     {
         let load = Load { writers, pause_us, round_trip_us, fsync_us: [300, 300], time: ms(1000), ..LOAD };
         assert!(load.ratio() < 1.05);
+    }
+}
+
+#[test]
+#[ignore = "needs a long run"]
+fn trials_that_fail_do_not_raise_the_tail_latency() {
+    let load = Load { round_trip_us: 1000, fsync_us: [120, 120], time: ms(3000), ..LOAD };
+    for load in [Load { pause_us: 300, ..load }, Load { pause_us: 20, apply_us: 100, ..load }] {
+        assert!(load.ratio_of(p99, Tuning::default()) < 1.05);
     }
 }
