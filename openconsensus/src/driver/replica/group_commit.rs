@@ -11,6 +11,7 @@ mod trials;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use crate::driver::write::responders::Responder;
 use crate::types::{Index, TypeConfig};
 
 use super::Replica;
@@ -50,6 +51,8 @@ pub(super) struct GroupCommit {
     paused_until: Instant,
     disturbed_until: Instant,
     trials: Trials,
+    /// The last entry of the latest batch.
+    last: Index,
 }
 
 impl GroupCommit {
@@ -61,6 +64,7 @@ impl GroupCommit {
             paused_until: now,
             disturbed_until: now,
             trials: Trials::new(now),
+            last: 0,
         }
     }
 
@@ -113,6 +117,20 @@ struct Batch {
 }
 
 impl<C: TypeConfig> Replica<C> {
+    /// Ends a trial if long holds would speed up some writes at the cost of others. Call it before submitting those of `responders`.
+    #[inline]
+    pub(super) fn end_unfair_trial(&mut self, now: Instant, responders: &[Responder<C>]) {
+        let Some(state) = self.group_commit.as_deref_mut().filter(|state| state.trials.holds_long()) else {
+            return;
+        };
+        // A forwarded write is never held, so the batch would wait for the hold and then for that write's fsync.
+        let has_other_entries = state.last != self.engine.last().index;
+        // A caller that returns at the commit would wait for the apply after all.
+        if has_other_entries || responders.iter().any(Responder::returns_at_commit) {
+            state.trials.back_off(now);
+        }
+    }
+
     /// Call it when a leader has submitted all queued writes, which had this many `callers`.
     #[inline]
     pub(super) fn await_callers(&mut self, now: Instant, callers: u64) {
@@ -122,12 +140,13 @@ impl<C: TypeConfig> Replica<C> {
             return;
         }
         let state = self.group_commit.get_or_insert_with(|| GroupCommit::new(now).into());
+        state.last = self.engine.last().index;
         let Some(fsync) = state.on_submitted(now, callers, fsync) else { return };
         // A longer call may have been a stall, which must not prolong the next hold.
         let fsync = fsync.min(Duration::from_millis(self.engine.config().heartbeat_interval_ms()) / 2);
         state.previous = (self.shared.writes.in_flight() <= BYTES_MAX).then(|| Batch {
             callers,
-            uncommitted: Some(self.engine.last().index),
+            uncommitted: Some(state.last),
             submitted: now,
             fsync,
             // After any fsync in flight, and that of the batch.

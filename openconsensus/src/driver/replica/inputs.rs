@@ -297,6 +297,7 @@ impl<C: TypeConfig> Replica<C> {
                 self.shared.writes.take(COMMANDS_MAX, bytes_max, || self.write_limit(now))
         {
             self.batch_commits(now);
+            self.end_unfair_trial(now, &responders);
             let request = self.requests.add(Requester::Write(responders, since));
             if is_timed {
                 let is_short = self.overload.is_some_and(Overload::has_short_backlog);

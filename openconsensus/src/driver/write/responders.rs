@@ -96,6 +96,10 @@ impl<C: TypeConfig> Responder<C> {
         (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0, on_commit: None }, handle)
     }
 
+    pub(crate) fn returns_at_commit(&self) -> bool {
+        self.on_commit.is_some()
+    }
+
     /// Adds another caller's command, if `seq` directly follows this run and the slot array is not full.
     pub(crate) fn join(&mut self, seq: u64, since: Instant) -> Option<ResponseHandle<C>> {
         let slot = self.slots.end;

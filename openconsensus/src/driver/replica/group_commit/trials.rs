@@ -17,6 +17,10 @@ const GAP_MAX: Duration = Duration::from_millis(8);
 /// In callers per second. A lighter load has little to gain.
 const RATE_MIN: f64 = 4000.0;
 
+/// In callers per batch, without long holds. Callers that arrive apart usually do other work between their writes, for which a quicker
+/// caller would have to wait.
+const BATCH_MIN: u64 = 8;
+
 /// A smaller gain is not worth the delay of the first holds.
 const GAIN_MIN: f64 = 1.03;
 
@@ -67,6 +71,7 @@ struct Trial {
 
 struct Window {
     began: Instant,
+    batches: u64,
     callers: u64,
     /// The sum of the gaps between batches.
     busy: Duration,
@@ -74,7 +79,7 @@ struct Window {
 
 impl Window {
     fn new(now: Instant) -> Self {
-        Self { began: now, callers: 0, busy: Duration::ZERO }
+        Self { began: now, batches: 0, callers: 0, busy: Duration::ZERO }
     }
 }
 
@@ -104,6 +109,7 @@ impl Trials {
     pub(super) fn on_submitted(&mut self, now: Instant, callers: u64, may_try: bool) {
         let gap = (now - std::mem::replace(&mut self.submitted, now)).min(GAP_MAX);
         self.window.busy += gap;
+        self.window.batches += 1;
         self.window.callers += callers;
         self.wait = self.wait.saturating_sub(callers);
         self.judge_batch(now, callers, gap);
@@ -127,7 +133,7 @@ impl Trials {
     }
 
     fn end_window(&mut self, now: Instant, may_try: bool) {
-        let Window { began, callers, busy } = std::mem::replace(&mut self.window, Window::new(now));
+        let Window { began, batches, callers, busy } = std::mem::replace(&mut self.window, Window::new(now));
         let is_steady = RATE_MIN <= callers as f64 / (now - began).as_secs_f64();
         self.steady_windows = if is_steady { self.steady_windows.saturating_add(1) } else { 0 };
         if self.holds_long() {
@@ -140,7 +146,7 @@ impl Trials {
         }
         let rate = callers as f64 / busy.as_secs_f64();
         self.rate = if self.steady_windows == 2 { rate } else { self.rate.midpoint(rate) };
-        if self.wait == 0 && may_try {
+        if self.wait == 0 && may_try && BATCH_MIN * batches <= callers {
             self.trial = Some(Trial { batches: 0, crowd: 1, surplus: 0.0, batches_since_miss: 0 });
         }
     }

@@ -14,10 +14,14 @@ const FSYNC: Duration = ms(2);
 
 #[derive(Clone, Copy, Debug)]
 struct Load {
-    /// Each has one write in flight. With 0, writes arrive independently.
+    /// Each awaits its calls before it makes more. With 0, writes arrive independently.
     writers: u64,
+    /// The concurrent calls of each write.
+    calls: u64,
     /// The mean time before each write of a writer, or between independent ones.
     pause_us: u64,
+    /// A fixed time that each pause takes in addition.
+    work_us: u64,
     round_trip_us: u64,
     /// Writes go to the first so many voters.
     nodes: u64,
@@ -32,7 +36,9 @@ struct Load {
 
 const LOAD: Load = Load {
     writers: 8,
+    calls: 1,
     pause_us: 50,
+    work_us: 0,
     round_trip_us: 200,
     nodes: 1,
     fsync_us: [FSYNC.as_micros() as u64; 2],
@@ -62,12 +68,14 @@ impl Load {
         let latencies = RefCell::new(Vec::new());
         let pause = async || {
             let factor = -(1.0 - random.borrow_mut().f64()).ln();
-            fleet.world.let_pass(Duration::from_micros(self.pause_us).mul_f64(factor)).await;
+            let pause = Duration::from_micros(self.pause_us).mul_f64(factor);
+            fleet.world.let_pass(pause + Duration::from_micros(self.work_us)).await;
             fleet.world.elapsed() < end
         };
         let write = async |number: u64| {
             let began = fleet.world.elapsed();
-            fleet.live(1, 1 + number % self.nodes).unwrap().write(1).await.unwrap();
+            let node = fleet.live(1, 1 + number % self.nodes).unwrap();
+            futures::future::try_join_all((0..self.calls).map(|_| node.write(1))).await.unwrap();
             latencies.borrow_mut().extend((start <= began).then(|| fleet.world.elapsed() - began));
         };
         let writer = async |number| {
@@ -103,6 +111,38 @@ impl Load {
     }
 }
 
+#[derive(Default)]
+struct Latencies {
+    load: Vec<Duration>,
+    other: Vec<Duration>,
+}
+
+/// Runs `load` beside a caller that repeats `call`, with group commit and without it.
+fn beside(load: Load, call: impl AsyncFn(&Fleet, &mut Rng)) -> [Latencies; 2] {
+    [Mode::Standalone, Mode::Hosted].map(|mode| {
+        let latencies = RefCell::new(Latencies::default());
+        simulate(&[mode], Config::default(), async |fleet| {
+            load.start(fleet).await;
+            let start = fleet.world.elapsed() + load.warm_up;
+            let caller = async {
+                let (mut random, mut latencies) = (Rng::with_seed(2), Vec::new());
+                while let began = fleet.world.elapsed()
+                    && began < start + load.time
+                {
+                    call(fleet, &mut random).await;
+                    latencies.extend((start <= began).then(|| fleet.world.elapsed() - began));
+                }
+                latencies
+            };
+            let (load, other) = futures::join!(load.run(fleet), caller);
+            latencies.replace(Latencies { load, other });
+        });
+        let latencies = latencies.take();
+        println!("{:?}, and {:?} for the other caller", p99(&latencies.load), mean(&latencies.other));
+        latencies
+    })
+}
+
 fn mean(latencies: &[Duration]) -> Duration {
     latencies.iter().sum::<Duration>() / latencies.len() as u32
 }
@@ -116,38 +156,41 @@ fn writers_that_return_share_one_fsync() {
     assert!(LOAD.ratio() < 0.7);
 }
 
-/// The first trial of long holds begins after about 130 ms. One that fails has ended long before 220 ms.
-const THROUGH_A_TRIAL: Load = Load { pause_us: 10, warm_up: ms(220), time: ms(30), ..LOAD };
+/// Calls that arrive together, so that the leader tries long holds.
+const BUNCHED: Load = Load { writers: 3, calls: 12, pause_us: 10, ..LOAD };
+
+/// The first trial begins after about 130 ms. One that fails has ended long before 220 ms.
+const THROUGH_A_TRIAL: Load = Load { warm_up: ms(220), time: ms(30), ..BUNCHED };
 
 #[test]
 fn writers_share_the_fsync_of_a_fast_log() {
-    assert!(Load { writers: 4, round_trip_us: 20, fsync_us: [450, 450], ..THROUGH_A_TRIAL }.ratio() < 0.7);
+    assert!(Load { round_trip_us: 20, fsync_us: [450, 450], ..THROUGH_A_TRIAL }.ratio() < 0.7);
 }
 
 #[test]
 fn writers_share_a_commit_that_takes_several_fsyncs_of_the_leader() {
-    assert!(Load { writers: 16, fsync_us: [500, 1500], ..THROUGH_A_TRIAL }.ratio() < 0.8);
+    assert!(Load { fsync_us: [500, 1500], ..THROUGH_A_TRIAL }.ratio() < 0.8);
 }
-
-/// Its callers return one after another, while the state machine applies the rest, if that takes one entry at a time.
-const PIPELINE: Load = Load {
-    writers: 12,
-    pause_us: 10,
-    round_trip_us: 1000,
-    fsync_us: [250, 250],
-    apply_us: 90,
-    time: ms(400),
-    ..LOAD
-};
 
 #[test]
 fn leader_stops_holding_writes_that_are_faster_in_a_pipeline() {
-    assert!(PIPELINE.ratio_of(mean, Tuning { apply_entries_max: 1, ..Tuning::default() }) < 1.05);
+    let load = Load { round_trip_us: 1000, fsync_us: [250, 250], apply_us: 30, time: ms(400), ..BUNCHED };
+    // The writers then return one after another, while the state machine applies the rest.
+    assert!(load.ratio_of(mean, Tuning { apply_entries_max: 12, ..Tuning::default() }) < 1.05);
+}
+
+#[test]
+fn quick_caller_does_not_wait_for_the_work_of_others() {
+    let load = Load { writers: 8, calls: 1, work_us: 200, fsync_us: [300, 300], ..THROUGH_A_TRIAL };
+    let [with, without] = beside(load, async |fleet, _| {
+        fleet.live(1, 1).unwrap().write(1).await.unwrap();
+    });
+    assert!(mean(&with.other) < mean(&without.other).mul_f64(1.05));
 }
 
 #[test]
 fn long_hold_does_not_delay_an_independent_write() {
-    let load = Load { writers: 8, round_trip_us: 1000, fsync_us: [450, 450], ..THROUGH_A_TRIAL };
+    let load = Load { round_trip_us: 1000, fsync_us: [450, 450], ..THROUGH_A_TRIAL };
     simulate(&[Mode::Standalone], Config::default(), async |fleet| {
         load.start(fleet).await;
         let leader = fleet.live(1, 1).unwrap();
@@ -164,6 +207,27 @@ fn long_hold_does_not_delay_an_independent_write() {
         };
         futures::join!(load.run(fleet), independent);
     });
+}
+
+#[test]
+fn long_hold_does_not_make_a_caller_wait_for_the_apply() {
+    let load = Load { fsync_us: [450, 450], apply_us: 6, ..THROUGH_A_TRIAL };
+    let [with, without] = beside(load, async |fleet, _| {
+        fleet.live(1, 1).unwrap().write_until_committed(1).await.unwrap();
+    });
+    assert!(mean(&with.other) < mean(&without.other).mul_f64(1.05));
+}
+
+#[test]
+fn long_hold_does_not_make_a_batch_wait_for_the_fsync_of_a_forwarded_write() {
+    let load = Load { fsync_us: [300, 300], time: ms(60), ..THROUGH_A_TRIAL };
+
+    let [with, without] = beside(load, async |fleet, random| {
+        let pause = Duration::from_micros(random.u64(..1000));
+        fleet.world.let_pass(pause).await;
+        fleet.live(1, 2).unwrap().write(1).await.unwrap();
+    });
+    assert!(p99(&with.load) < p99(&without.load).mul_f64(1.05));
 }
 
 #[test]
@@ -245,7 +309,7 @@ fn trials_cost_no_steady_load_more_than_a_twentieth() {
 #[ignore = "needs a long run"]
 fn trials_that_fail_do_not_raise_the_tail_latency() {
     let load = Load { round_trip_us: 1000, fsync_us: [120, 120], time: ms(3000), ..LOAD };
-    for load in [Load { pause_us: 300, ..load }, Load { pause_us: 20, apply_us: 100, ..load }] {
+    for load in [Load { pause_us: 300, ..load }, Load { writers: 4, calls: 12, pause_us: 300, ..load }] {
         assert!(load.ratio_of(p99, Tuning::default()) < 1.05);
     }
 }
