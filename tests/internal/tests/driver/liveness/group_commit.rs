@@ -29,6 +29,8 @@ struct Load {
     fsync_us: [u64; 2],
     /// The time to apply one entry.
     apply_us: u64,
+    /// The time that each call of `apply` takes in addition.
+    apply_call_us: u64,
     /// The writes that begin in this time are not measured.
     warm_up: Duration,
     time: Duration,
@@ -43,6 +45,7 @@ const LOAD: Load = Load {
     nodes: 1,
     fsync_us: [FSYNC.as_micros() as u64; 2],
     apply_us: 0,
+    apply_call_us: 0,
     warm_up: Duration::ZERO,
     time: ms(200),
 };
@@ -56,6 +59,7 @@ impl Load {
             let replica = fleet.replica(1, id).unwrap();
             replica.log_faults.slow_down(Duration::from_micros(self.fsync_us[usize::from(id != 1)]));
             replica.apply_faults.slow_down_entries(Duration::from_micros(self.apply_us));
+            replica.apply_faults.slow_down(Duration::from_micros(self.apply_call_us));
         }
         fleet.world.let_pass(ms(100)).await;
     }
@@ -190,7 +194,7 @@ fn quick_caller_does_not_wait_for_the_work_of_others() {
 
 #[test]
 fn long_hold_does_not_delay_an_independent_write() {
-    let load = Load { round_trip_us: 1000, fsync_us: [450, 450], ..THROUGH_A_TRIAL };
+    let load = Load { writers: 4, round_trip_us: 600, fsync_us: [450, 450], ..THROUGH_A_TRIAL };
     simulate(&[Mode::Standalone], Config::default(), async |fleet| {
         load.start(fleet).await;
         let leader = fleet.live(1, 1).unwrap();
@@ -199,7 +203,7 @@ fn long_hold_does_not_delay_an_independent_write() {
             for _ in 0..8 {
                 // Without holds, it waits for an fsync in flight, its own fsync and a round trip.
                 fleet
-                    .within(Duration::from_micros(1950), "an independent write", leader.write(1))
+                    .within(Duration::from_micros(1550), "an independent write", leader.write(1))
                     .await
                     .unwrap();
                 fleet.world.let_pass(Duration::from_micros(3300)).await;
@@ -211,7 +215,7 @@ fn long_hold_does_not_delay_an_independent_write() {
 
 #[test]
 fn long_hold_does_not_make_a_caller_wait_for_the_apply() {
-    let load = Load { fsync_us: [450, 450], apply_us: 6, ..THROUGH_A_TRIAL };
+    let load = Load { writers: 4, fsync_us: [300, 300], apply_call_us: 200, ..THROUGH_A_TRIAL };
     let [with, without] = beside(load, async |fleet, _| {
         fleet.live(1, 1).unwrap().write_until_committed(1).await.unwrap();
     });
