@@ -1,3 +1,5 @@
+//! Tests of trials on synthetic batches.
+
 use super::*;
 
 const CROWD: u64 = 16;
