@@ -72,7 +72,7 @@ fn a_recovered_cluster_fences_the_old_majority_when_it_returns() {
     };
     assert!(!recover("rehearsal", &["--no-fence"]).join("fence-targets").exists());
     survivor.dir = recover("new", &[]);
-    survivor.start(&[]);
+    survivor.start_alone();
     survivor.kv(&["put", "started", "again"]).ok();
     old.iter_mut().for_each(|node| node.start(&[]));
     for node in old {

@@ -190,6 +190,12 @@ impl Node {
         self.spawn(command);
     }
 
+    /// Starts the only voter of a restored or recovered cluster. The usual election timeout would make its start wait last 16 s.
+    #[track_caller]
+    pub(crate) fn start_alone(&mut self) {
+        self.start(&["--election-timeout-ms", "400"]);
+    }
+
     /// Like [`start`](Self::start), with environment variables, and with an id only if `extra` has one.
     #[track_caller]
     pub(crate) fn start_without_id(&mut self, variables: &BTreeMap<String, String>, extra: &[&str]) {

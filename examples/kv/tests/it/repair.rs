@@ -47,7 +47,7 @@ fn backup_restores_as_new_cluster_with_different_members() {
         "{summary}"
     );
     kv(&restore).fails(5, "it exists and is not empty");
-    first.start(&[]);
+    first.start_alone();
     assert_eq!(content(&first), expected);
     // Reusing a node id of the old cluster must not disturb that cluster, which is still running.
     let mut second = Node::new(directory.path(), 2);
@@ -90,7 +90,7 @@ fn backup_has_every_acknowledged_write_or_fails() {
     let mut new = Node::new(cluster.folder.path(), 7);
     let dir = new.dir.to_str().unwrap();
     kv(&["restore", &file("whole"), "--id", "7", "--address", &new.address, "--data-dir", dir]).ok();
-    new.start(&[]);
+    new.start_alone();
     assert_eq!(new.kv(&["get", "late"]).ok(), "1\n");
 }
 
@@ -126,7 +126,7 @@ fn recover_picks_most_up_to_date_survivor() {
     unconfirmed.fails(5, "nothing was changed");
     assert!(!first.dir.exists());
     kv(&[&recover[..], &["--yes"]].concat()).ok();
-    first.start(&[]);
+    first.start_alone();
     assert_eq!(first.kv(&["get", "a"]).ok(), "2\n");
     // The old directory still starts, and its node must not disturb the new cluster.
     cluster.nodes[3].start(&[]);
@@ -159,7 +159,7 @@ fn recover_neither_mixes_clusters_nor_modifies_sources() {
     let before = log();
     recover(&[old_dir], new_dir).ok();
     assert!(log() == before, "recovery modified the old log");
-    new.start(&[]);
+    new.start_alone();
     assert_eq!(new.kv(&["get", "a"]).ok(), "1\n");
     recover(&[new_dir], "unused").fails(5, "is in use");
     // After the purge, only the snapshot records the cluster id.
@@ -197,7 +197,7 @@ fn recover_uses_state_without_log_as_last_resort() {
     assert!(unconfirmed.out.contains("This is a last resort: the log of node 1 is lost"), "{unconfirmed:?}");
     unconfirmed.fails(5, "nothing was changed");
     recover(&[lost, "--yes"]).ok();
-    first.start(&[]);
+    first.start_alone();
     assert_eq!(first.kv(&["get", "a"]).ok(), "1\n");
     let mut second = Node::new(new.path(), 2);
     second.start(&["--join"]);

@@ -62,6 +62,7 @@ async fn check(release: &str) {
         fs::rename(root.join(stage), &node.dir).unwrap();
         node.assert_converts();
         let running = node.sites.after(1).start().await.unwrap();
+        running.raft().skip_start_wait();
         let rafts = [running.raft().clone()];
         // The recorded session has expired by now, and a sole voter applies each accepted write.
         let sum = on_leader(&rafts, async |raft| raft.write(add("a", 10)).await).await;
