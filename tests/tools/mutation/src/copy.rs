@@ -59,6 +59,8 @@ impl Copy {
             }
         }
         command.current_dir(&self.root).env("CARGO_TARGET_DIR", &self.target).env("CARGO_INCREMENTAL", "1");
+        // Most mutants rebuild this crate, and fail long before its optimization has paid off.
+        command.args(["--config", "profile.dev.package.openconsensus-tests.opt-level=0"]);
         command
     }
 }
