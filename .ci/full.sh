@@ -329,13 +329,15 @@ gate_msrv() { # The published crates build with the oldest Rust that they promis
 }
 
 gate_nightly() { # The workspace and the fuzz targets compile on nightly Rust, which docs.rs and cargo-fuzz use.
-  RUSTUP_AUTO_INSTALL=0 rustc +nightly --version || skip "nightly Rust is not installed"
+  local installed
+  installed=$(RUSTUP_AUTO_INSTALL=0 rustc +nightly --version) || skip "nightly Rust is not installed"
+  printf '%s\n' "rustc $(oldest_rust)" "$installed" | sort --check=quiet --version-sort ||
+    skip "$installed is older than the workspace's rust-version; run: rustup update nightly"
   export CARGO_TARGET_DIR=$PWD/target/nightly
   # Alone, because another crate could enable a feature that the core lacks.
-  # The installed nightly may be older than `rust-version`.
-  step cargo +nightly doc --ignore-rust-version --locked -p openconsensus --no-deps
-  step cargo +nightly check --ignore-rust-version --locked --workspace
-  step cargo +nightly check --ignore-rust-version --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
+  step cargo +nightly doc --locked -p openconsensus --no-deps
+  step cargo +nightly check --locked --workspace
+  step cargo +nightly check --locked --manifest-path tests/tools/fuzzing/fuzz/Cargo.toml
 }
 
 gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dependencies that an application would get.

@@ -63,10 +63,15 @@ need_actionlint() {
   micromamba create -qy -p "$prefix" -c conda-forge actionlint="$version"
 }
 
+# Prints the workspace's `rust-version`.
+oldest_rust() {
+  sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml
+}
+
 # Selects a Cargo and a compiler of the workspace's `rust-version`. Unless those in PATH are, it installs them from conda-forge.
 need_oldest_rust() {
   local version prefix
-  version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
+  version=$(oldest_rust)
   if rustc --version | grep -F "rustc $version."; then return; fi
   prefix=$TOOLS/rust-$version
   if [ ! -x "$prefix/bin/rustc" ]; then
