@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
 /// Above the ports that the golden data names, whose tests run beside others.
-const PORTS: Range<u16> = 19_500..32_000;
+const PORTS: Range<u16> = 28_000..32_000;
 
 /// Real nodes on the current tokio runtime, with the ids 1, 2, and so on. Dropping it stops them and deletes their data.
 #[must_use = "the nodes stop when this is dropped"]

@@ -8,7 +8,8 @@ use crate::allocator::allocate;
 
 /// Below the ephemeral range, so that no outgoing connection takes the port of a killed node before it restarts.
 /// Above the ports that the golden data names, whose tests run beside others.
-const PORTS: Range<u16> = 19_500..32_000;
+/// Below those of `openconsensus_service::testing`, which would take the port of a stopped node.
+const PORTS: Range<u16> = 19_500..28_000;
 
 /// Returns the first of `count` consecutive ports that are free now. Another process may still take one before it is bound.
 ///
