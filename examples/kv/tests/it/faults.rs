@@ -291,10 +291,10 @@ fn commands_wait_for_a_slow_node_but_status_does_not() {
         ]
     };
     let [mut leader, mut slow] = [1, 2].map(|id| Node::new(directory.path(), id));
-    let members = format!("1={}", leader.address);
-    for (node, origin) in [(&mut leader, vec!["--init", &members]), (&mut slow, vec!["--join"])] {
+    let init = format!("--init=1={}", leader.address);
+    for (node, origin) in [(&mut leader, init.as_str()), (&mut slow, "--join")] {
         let [cert, key, ca] = tls(&format!("node-{}", node.id));
-        node.start(&[origin, vec![cert.as_str(), &key, &ca]].concat());
+        node.start(&[origin, &cert, &key, &ca]);
     }
     let ([cert, key, ca], endpoints) = (tls("admin"), format!("--endpoints={}", leader.address));
     let run = |args: &[&str]| kv(&[args, &[&endpoints, &cert, &key, &ca]].concat());

@@ -170,7 +170,9 @@ impl Node {
         if !extra.contains(&"--log-segment-bytes") {
             args.extend(["--log-segment-bytes", "262144"]);
         }
-        if let Some(at) = extra.iter().position(|arg| ["--init", "--join", "--peers"].contains(arg)) {
+        if let Some(list) = extra.iter().find_map(|arg| arg.strip_prefix("--init=")) {
+            self.is_alone.store(!list.contains(','), Ordering::Relaxed);
+        } else if let Some(at) = extra.iter().position(|arg| ["--init", "--join", "--peers"].contains(arg)) {
             let is_alone = extra[at] == "--init" && extra.get(at + 1).is_some_and(|list| !list.contains(','));
             self.is_alone.store(is_alone, Ordering::Relaxed);
         }

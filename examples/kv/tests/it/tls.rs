@@ -457,7 +457,7 @@ fn tls_faults_appear_in_the_fencing_log_and_the_status() {
     let directory = tempfile::tempdir().unwrap();
     let [certs, other] = ["1", "2"].map(|id| Certs::new(&directory.path().join(id), &[id]));
     let [mut node, mut old] = [1, 2].map(|id| Node::new(directory.path(), id));
-    let args = [certs.args("node-1"), vec!["--init".into(), format!("1={}", node.address)]].concat();
+    let args = [certs.args("node-1"), vec![format!("--init=1={}", node.address)]].concat();
     node.start(&as_strs(&args));
     node.kill();
     fs::write(node.dir.join("fence-targets"), format!("{} {}\n", "7".repeat(32), old.address)).unwrap();
