@@ -331,6 +331,10 @@ impl<C: TypeConfig> Replica<C> {
         self.has_deferred
     }
 
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.is_quiesced
+    }
+
     /// Publishes the metrics and frees the buffers of a replica that has been idle for a while.
     pub(crate) fn settle(&mut self, round: &mut Round<C>) {
         if self.publisher.is_stale && self.publisher.interest == Interest::None {
@@ -345,6 +349,7 @@ impl<C: TypeConfig> Replica<C> {
         self.pending.shrink();
         self.shared.spare_sessions.clear();
         self.stages.shrink();
+        self.shares.iter_mut().for_each(Shares::shrink);
         self.shared.inbox.shrink();
         self.shared.writes.shrink();
     }

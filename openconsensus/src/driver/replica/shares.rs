@@ -64,6 +64,11 @@ impl<C: TypeConfig> Shares<C> {
         }
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.catch_ups.shrink_to_fit();
+        self.sends.shrink_to_fit();
+    }
+
     /// Tells the host what the node uses and wants, and the engine what it gets. Returns whether that may have effects.
     #[inline]
     pub(super) fn take_turns(&mut self, now: Instant, engine: &mut Engine<C>, waker: &Waker) -> bool {

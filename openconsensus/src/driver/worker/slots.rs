@@ -15,7 +15,7 @@ use crate::types::{GroupId, TypeConfig};
 
 use super::group_map::GroupMap;
 
-/// A replica is [settled](Replica::settle) once it has had no visit for a whole interval.
+/// A replica is [settled](Replica::settle) once it has been quiesced, or had no visit, for a whole interval.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Each sweep shrinks the message buffer to this capacity.
@@ -60,8 +60,8 @@ struct Slot<C: TypeConfig> {
     later_timer: Option<Instant>,
     is_due: bool,
     is_signalled: bool,
-    /// Whether it was visited since the previous sweep.
-    was_visited: bool,
+    /// Whether a visit since the previous sweep has left it awake.
+    was_active: bool,
     is_unsettled: bool,
 }
 
@@ -181,7 +181,7 @@ impl<C: TypeConfig> Slots<C> {
     fn sweep(&mut self, round: &mut Round<C>) {
         self.unsettled.retain(|index| {
             let slot = &mut self.slots[*index];
-            slot.is_unsettled = std::mem::take(&mut slot.was_visited);
+            slot.is_unsettled = std::mem::take(&mut slot.was_active);
             if !slot.is_unsettled
                 && let Some(replica) = &mut slot.replica
             {
@@ -254,7 +254,8 @@ impl<C: TypeConfig> Slots<C> {
             Ok(Err(reason)) => return self.remove(index, round, *reason, false),
             Err(panic) => return self.remove(index, round, *panic, true),
         };
-        slot.was_visited = true;
+        // A caller that polls the metrics of a quiesced replica must not keep its buffers alive.
+        slot.was_active |= !replica.is_quiesced();
         if !std::mem::replace(&mut slot.is_unsettled, true) {
             self.unsettled.push(index);
             self.next_sweep.get_or_insert_with(|| round.now + SWEEP_INTERVAL);

@@ -212,7 +212,11 @@ impl<C: TypeConfig> LogClock<C> {
         match self.peers.iter_mut().find(|(id, _)| *id == from) {
             Some((_, known)) if known.round < round => *known = clock,
             Some(_) => {}
-            None => self.peers.push((from, clock)),
+            None => {
+                // An idle leader keeps these.
+                self.peers.reserve_exact(1);
+                self.peers.push((from, clock));
+            }
         }
     }
 
