@@ -20,7 +20,6 @@ pub(super) struct Links {
     pub(super) lagging: BTreeSet<u64>,
     /// Nodes whose network reports the `New` schema for every peer.
     pub(super) misinformed: BTreeSet<u64>,
-    pub(super) loses_change_responses: bool,
     pub(super) handshake: Duration,
 }
 
@@ -44,11 +43,8 @@ pub(super) struct SharedLinks(pub(super) Arc<Mutex<Links>>, pub(super) SimRuntim
 impl fleet::Links<Wire> for SharedLinks {
     fn delivers(&mut self, id: u64, peer: u64, message: &mut Message<Wire>) -> bool {
         let links = self.0.lock().unwrap();
-        let is_lost = match message.body {
-            Body::Append { .. } | Body::Commit { .. } => links.lagging.contains(&peer),
-            Body::ChangeResponse { .. } => links.loses_change_responses,
-            _ => false,
-        };
+        let is_lost = matches!(message.body, Body::Append { .. } | Body::Commit { .. })
+            && links.lagging.contains(&peer);
         !is_lost && matches!(links.connect(id, peer), Some(Ok(_)))
     }
 

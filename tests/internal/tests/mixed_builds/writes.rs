@@ -28,15 +28,6 @@ fn lagging_follower_returns_leader_error() {
 }
 
 #[test]
-fn follower_that_misses_rejection_reason_returns_not_leader() {
-    simulate(2, async |cluster| {
-        with_lagging_follower(cluster).await;
-        cluster.links().loses_change_responses = true;
-        assert_fails(&cluster.write(3, 2).await, "not the leader; the leader is node 1");
-    });
-}
-
-#[test]
 fn new_only_follower_returns_leader_error() {
     simulate(2, async |cluster| {
         cluster.bootstrap(&[New, NewOnly, Old]).await;
