@@ -4,7 +4,7 @@
 //! [`MaybeSend`] and [`MaybeSync`], so a node can run on one thread with stores that are neither.
 
 // The items that depend on this feature exist with and without it.
-#![cfg_attr(docsrs, doc(auto_cfg(hide(feature = "single-threaded"))))]
+#![cfg_attr(docsrs, doc(auto_cfg(hide(feature, values("single-threaded")))))]
 
 mod bound;
 
