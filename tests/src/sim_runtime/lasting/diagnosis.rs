@@ -14,6 +14,9 @@ use super::promise::View;
 /// How many maximum election timeouts a new leader gets to judge its peers.
 const DIAGNOSIS_TIMEOUTS: u64 = 3;
 
+/// A node reports a slow disk if its appends keep taking this much longer than those of a peer.
+const CLEARLY_SLOWER: Duration = Duration::from_millis(50);
+
 pub(super) struct Diagnosis {
     recovery_max: Duration,
     /// When each node was last named as sick.
@@ -54,6 +57,13 @@ impl Diagnosis {
                 Fault::MildApply(_) => &[ApplySlow, LogLagging][..],
                 // A node with a backlog may be waiting for either store.
                 Fault::SluggishFsync(_) if faults.has(id, |it| matches!(it, Fault::MildApply(_))) => {
+                    &[DiskSlow]
+                }
+                // A node that catches up after a snapshot appends several entries at once, which the disk tears into two writes.
+                Fault::SluggishFsync(time)
+                    if CLEARLY_SLOWER <= 2 * *time
+                        && faults.has(id, |it| matches!(it, Fault::SlowApply(_))) =>
+                {
                     &[DiskSlow]
                 }
                 Fault::MildFsync(_) => &[DiskSlow, DiskStalled, LogLagging],
