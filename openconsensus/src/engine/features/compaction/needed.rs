@@ -129,7 +129,8 @@ impl<C: TypeConfig> Engine<C> {
             return (Index::MAX, self.compaction.needed.after.unwrap_or(Index::MAX));
         };
         let (mut of_live_peers, mut of_absent, mut has_given_up) = (Index::MAX, Index::MAX, false);
-        for (id, peer) in leader.peers.iter() {
+        // A removed node only has to learn of its removal, which it can also ask for.
+        for (id, peer) in leader.peers.iter().filter(|(_, peer)| peer.removal_deadline.is_none()) {
             if let ProgressState::Snapshot { pending, .. } = peer.state() {
                 of_live_peers = of_live_peers.min(*pending);
             } else if self.is_live(now, peer) {

@@ -22,7 +22,7 @@ use progress::{Stop, Verdict};
 const REPEAT: &str = "cargo test -p openconsensus-internal-tests --test driver any_quorum_makes_progress";
 
 /// Seeds that have found bugs. A change of the draws needs new ones.
-const KNOWN: [(u64, &str); 14] = [
+const KNOWN: [(u64, &str); 15] = [
     (18, "leadership moves while a member is down"),
     (109, "one large call times out beside patient callers"),
     (118, "an install hangs"),
@@ -38,6 +38,7 @@ const KNOWN: [(u64, &str); 14] = [
         "a snapshot competes with the log that other groups hold for a host whose state machines hang",
     ),
     (5_552_450, "the leader's `current_snapshot` hangs, and the quorum needs that snapshot"),
+    (20_270_270, "a node is removed while it installs a snapshot, and small disks have no gauge"),
     (27_696_587, "a witness hands over to a paused voter, and an election takes several timeouts"),
     (48_151_760, "the leader's build hangs, and a new node needs a snapshot"),
 ];
