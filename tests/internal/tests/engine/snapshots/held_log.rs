@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use openconsensus::engine::{Input, ValidConfig};
 use openconsensus::wire::Body;
-use openconsensus::{Config, SnapshotPolicy, Tuning};
+use openconsensus::{Config, MembershipChange, SnapshotPolicy, Standing, Tuning};
 use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter};
 
 use super::{manual, with_commands, write};
@@ -149,24 +149,58 @@ fn log_held_for_a_slow_peer_is_limited_in_bytes_by_default() {
     let mut cluster = with_commands(3, config, 5, &[]);
     for command in 0..100 {
         cluster.write(1, command);
-        cluster.settle_but(|msg| msg.to == 3 && (msg.is_append() || msg.is_snapshot()));
+        cluster.settle_but(is_data_for_node_3);
     }
     assert_eq!(held_entries(&cluster), 40, "four snapshot intervals");
 }
 
 #[test]
 fn slow_peer_gets_only_the_held_log_that_a_slow_state_machine_leaves() {
-    let mut cluster = with_commands(3, manual(), 5, &[]);
-    limit_held_log(&mut cluster, 1);
-    let is_lost = |msg: &Letter| msg.to == 3 && (msg.is_append() || msg.is_snapshot());
-    cluster.write_many(1, &[7; 15]);
-    cluster.settle_but(is_lost);
-    cluster.build_snapshot(1);
-    assert_eq!(held_entries(&cluster), 15);
+    let mut cluster = with_slow_member();
     cluster.node_mut(1).is_machine_slow = true;
     cluster.write_many(1, &[8; 15]);
-    cluster.run_but(2 * ELECTION_TIMEOUT_MS, is_lost);
+    cluster.run_but(2 * ELECTION_TIMEOUT_MS, is_data_for_node_3);
     assert_eq!(held_entries(&cluster), 5);
+}
+
+/// Node 3 responds to heartbeats, but lacks 15 entries that the leader's snapshot covers.
+fn with_slow_member() -> Cluster {
+    let mut cluster = with_commands(3, manual(), 5, &[]);
+    limit_held_log(&mut cluster, 1);
+    cluster.write_many(1, &[7; 15]);
+    cluster.settle_but(is_data_for_node_3);
+    cluster.build_snapshot(1);
+    assert_eq!(held_entries(&cluster), 15);
+    cluster
+}
+
+fn is_data_for_node_3(letter: &Letter) -> bool {
+    letter.to == 3 && (letter.is_append() || letter.is_snapshot())
+}
+
+#[test]
+fn no_log_is_held_for_a_removed_node() {
+    let mut cluster = with_slow_member();
+    cluster.change(1, MembershipChange::Remove([3].into()));
+    cluster.run_but(manual().heartbeat_interval_ms(), is_data_for_node_3);
+    assert_eq!(held_entries(&cluster), 0);
+    cluster.run_until(4 * ELECTION_TIMEOUT_MS, "node 3 to learn of its removal", |cluster| {
+        cluster.metrics(3).standing == Standing::Removed
+    });
+}
+
+#[test]
+fn member_catches_up_after_its_removal_is_truncated() {
+    let mut cluster = with_slow_member();
+    cluster.isolate(&[1]);
+    cluster.change(1, MembershipChange::Remove([3].into()));
+    cluster.run(manual().heartbeat_interval_ms());
+    assert_eq!(held_entries(&cluster), 0, "the removal takes effect before it commits");
+    cluster.run_until(20 * ELECTION_TIMEOUT_MS, "node 2 to lead", |cluster| cluster.is_leader(2));
+    cluster.heal();
+    cluster.run_until(4 * ELECTION_TIMEOUT_MS, "node 3 to be a current voter", |cluster| {
+        cluster.membership(1).is_voter(3) && cluster.commands(3).len() == 20
+    });
 }
 
 #[test]
