@@ -98,7 +98,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     /// Since when they have waited for a transfer or a bootstrap.
     held_since: Option<Instant>,
     /// That of the write queue, as of the previous visit.
-    overload: Option<Overload>,
+    overload: Option<Box<Overload>>,
     window: Window,
     applies: Period,
     /// Cached from `shared`, so that most visits need not touch it.

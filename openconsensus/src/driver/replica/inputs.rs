@@ -300,7 +300,7 @@ impl<C: TypeConfig> Replica<C> {
             self.end_unfair_trial(now, &responders);
             let request = self.requests.add(Requester::Write(responders, since));
             if is_timed {
-                let is_short = self.overload.is_some_and(Overload::has_short_backlog);
+                let is_short = self.overload.as_deref().is_some_and(Overload::has_short_backlog);
                 let bytes = self.shared.writes.in_flight();
                 self.window.on_submitted(now, request, self.engine.term(), bytes, is_short);
             }

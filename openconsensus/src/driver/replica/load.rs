@@ -24,7 +24,7 @@ impl<C: TypeConfig> Replica<C> {
             applying: self.machine.applying(),
             unapplied: last.saturating_sub(self.engine.applied().index),
             commit: commit_latency(&self.engine, &self.log, now),
-            backlog: self.overload.and_then(Overload::backlog),
+            backlog: self.overload.as_deref().and_then(Overload::backlog),
         })
     }
 
@@ -45,9 +45,9 @@ impl<C: TypeConfig> Replica<C> {
         if !self.has_writes && self.overload.is_none() {
             return None;
         }
-        self.overload = self.shared.writes.update(now, self.write_limit(now));
-        self.window.call.is_needed |= self.overload.is_some_and(Overload::is_lasting);
-        self.overload.map(|_| now + RESOLUTION)
+        self.overload = self.shared.writes.update(now, self.write_limit(now)).map(Box::new);
+        self.window.call.is_needed |= self.overload.as_deref().is_some_and(Overload::is_lasting);
+        self.overload.is_some().then(|| now + RESOLUTION)
     }
 
     /// The most entries for the call of `apply` that begins now.

@@ -60,7 +60,7 @@ struct State<C: TypeConfig> {
     /// The latest [`Limit`], and how many of its own writes this node may therefore have in flight.
     limit: Load,
     window: Load,
-    overload: Option<Overload>,
+    overload: Option<Box<Overload>>,
     /// The sequence number of the next command.
     next_seq: u64,
     /// The queue may hold an [`EnqueueMode::TryBatch`] chunk, which the worker must either take or reject.
@@ -455,7 +455,8 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     /// Whether the first command cannot be taken soon. At the start of a burst, the window may be about to grow.
     fn is_blocked(&self, state: &State<C>) -> bool {
-        let lasts = |first| state.overload.is_some_and(Overload::is_lasting) || !self.fits_share(first);
+        let lasts =
+            |first| state.overload.as_deref().is_some_and(Overload::is_lasting) || !self.fits_share(first);
         !self.has_capacity(state) && state.chunks.front().is_some_and(lasts)
     }
 

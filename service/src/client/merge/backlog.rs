@@ -113,7 +113,7 @@ impl Backlog {
         let round_trip = state.round_trip().as_secs_f64();
         let deadline = Some(now + timeout);
         // These rates are infinite until enough round trips are measured.
-        if state.overload.is_some_and(Overload::loses_callers)
+        if state.overload.as_ref().is_some_and(Overload::loses_callers)
             && Rate::new(window, round_trip).limit(round_trip) / 2.0 < queued
         {
             return None;
@@ -175,7 +175,7 @@ impl Backlog {
     /// because that may be why the stream was closed.
     pub(super) fn on_stream_closed(&self) {
         let mut state = self.lock();
-        if 0 < state.writes && state.overload.is_some_and(Overload::loses_callers) {
+        if 0 < state.writes && state.overload.as_ref().is_some_and(Overload::loses_callers) {
             state.round_trips = Default::default();
         } else {
             *state = State {

@@ -131,17 +131,17 @@ impl Overload {
         }
     }
 
-    pub(crate) fn has_short_backlog(self) -> bool {
+    pub(crate) fn has_short_backlog(&self) -> bool {
         self.backlog().is_some_and(|time| time < HORIZON)
     }
 
     /// Whether to reject the callers that have asked not to wait.
-    pub fn is_lasting(self) -> bool {
+    pub fn is_lasting(&self) -> bool {
         self.is_lasting || self.loses_callers()
     }
 
     /// Whether to reject the others too. A long FIFO queue would serve only those whose time is nearly up.
-    pub fn loses_callers(self) -> bool {
+    pub fn loses_callers(&self) -> bool {
         self.patience.is_some()
     }
 
@@ -151,7 +151,7 @@ impl Overload {
     }
 
     /// How long the writes in flight may then queue.
-    pub(crate) fn backlog(self) -> Option<Duration> {
+    pub(crate) fn backlog(&self) -> Option<Duration> {
         self.patience.map(|time| HORIZON.min(time / BACKLOGS_PER_PATIENCE))
     }
 }

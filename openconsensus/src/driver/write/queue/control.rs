@@ -18,7 +18,7 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// Fails if a further write would wait long in the queue.
     pub(crate) fn check_load(&self) -> Result<(), Busy> {
         let state = lock(&self.state);
-        let is_lasting = state.overload.is_some_and(Overload::is_lasting);
+        let is_lasting = state.overload.as_deref().is_some_and(Overload::is_lasting);
         if is_lasting { self.check_length(&state, state.queued.all) } else { Ok(()) }
     }
 
@@ -33,9 +33,10 @@ impl<C: TypeConfig> WriteQueue<C> {
             completed: self.completed_calls.load(Ordering::Relaxed),
             ..state.calls
         };
-        let was_shedding = state.overload.is_some_and(Overload::loses_callers);
-        state.overload = Overload::next(state.overload, now, self.usage(&state), calls);
-        let overload = state.overload?;
+        let was_shedding = state.overload.as_deref().is_some_and(Overload::loses_callers);
+        let overload = Overload::next(state.overload.as_deref().copied(), now, self.usage(&state), calls);
+        state.overload = overload.map(Box::new);
+        let overload = overload?;
         if overload.loses_callers() && !was_shedding {
             let (busy, mut later, max) =
                 (self.busy(&state).into(), state.queued.sheddable, self.queued_max(&state));
@@ -75,7 +76,7 @@ impl<C: TypeConfig> WriteQueue<C> {
 
     #[inline]
     pub(super) fn check_shedding(&self, state: &State<C>, mode: EnqueueMode) -> Result<(), EnqueueError> {
-        let sheds = state.overload.is_some_and(Overload::loses_callers) && mode.may_shed();
+        let sheds = state.overload.as_deref().is_some_and(Overload::loses_callers) && mode.may_shed();
         if sheds {
             self.check_length(state, state.queued.sheddable).map_err(EnqueueError::Busy)
         } else {
