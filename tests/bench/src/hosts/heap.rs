@@ -10,7 +10,7 @@ use openconsensus::{GroupId, Host, Raft};
 use openconsensus_memstore::kv::Kv;
 
 use super::{Hosts, WAIT_MAX, write};
-use crate::{Allocations, Counting, Failure};
+use crate::{Counting, Failure};
 
 /// A load between two idle periods.
 #[derive(Clone, Copy, Debug)]
@@ -36,20 +36,23 @@ struct IdleHeap {
 
 impl Hosts {
     /// Measures new groups. Needs the [`CountingAllocator`](crate::CountingAllocator) and an otherwise idle process.
-    async fn idle_heap(&self, usage: Usage) -> Result<IdleHeap, Failure> {
-        let counting = Allocations::count();
+    ///
+    /// `counting` must be older than the hosts. Their logs free buffers that they allocated at their start, which would
+    /// make the growth of the heap negative.
+    async fn idle_heap(&self, counting: &Counting, usage: Usage) -> Result<IdleHeap, Failure> {
         // Other groups first grow the buffers that belong to the hosts.
         let first = 1 + usage.groups_at_once;
         load(&self.bootstrap_all(1..first).await?, usage).await?;
-        let before = self.quiesced_bytes(&counting).await?;
+        let before = self.quiesced_bytes(counting).await?;
+        assert!(0 < before, "the count has missed allocations of the hosts");
         let per_replica = |bytes: u64| bytes.saturating_sub(before) / (3 * usage.groups);
 
         let leaders = self.bootstrap_all(first..first + usage.groups).await?;
-        let fresh_bytes = per_replica(self.quiesced_bytes(&counting).await?);
+        let fresh_bytes = per_replica(self.quiesced_bytes(counting).await?);
         for leaders in leaders.chunks(usage.groups_at_once as usize) {
             load(leaders, usage).await?;
         }
-        Ok(IdleHeap { fresh_bytes, used_bytes: per_replica(self.quiesced_bytes(&counting).await?) })
+        Ok(IdleHeap { fresh_bytes, used_bytes: per_replica(self.quiesced_bytes(counting).await?) })
     }
 
     async fn bootstrap_all(&self, groups: Range<GroupId>) -> Result<Vec<Raft<Kv>>, Failure> {
@@ -94,6 +97,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+    use crate::Allocations;
 
     #[tokio::test]
     #[ignore = "needs a long run"]
@@ -108,9 +112,10 @@ mod tests {
             return assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
         }
         let directory = tempfile::tempdir().unwrap();
+        let counting = Allocations::count();
         let hosts = Hosts::start(directory.path()).await.unwrap();
         let usage = Usage { groups: 30, groups_at_once: 1, writes: 2000, clients: 64 };
-        let heap = hosts.idle_heap(usage).await.unwrap();
+        let heap = hosts.idle_heap(&counting, usage).await.unwrap();
         assert!(2 * heap.used_bytes <= 3 * heap.fresh_bytes, "{heap:?}");
         assert!((1 << 10..=11 << 10).contains(&heap.fresh_bytes), "{heap:?}");
     }
