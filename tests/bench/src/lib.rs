@@ -46,6 +46,9 @@ mod sample;
 mod table;
 mod written;
 
+// Only `failover` uses it. `cargo test` does not build that program, and would report the dependency as unused.
+use kv as _;
+
 pub use allocations::{Allocations, Counting, CountingAllocator};
 pub use link::Link;
 pub use lock_file::version_in;
