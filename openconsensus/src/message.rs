@@ -293,7 +293,7 @@ pub enum Body<C: TypeConfig> {
         /// The deployment of the sender's host, or [`DeploymentId::NONE`].
         deployment: DeploymentId,
     },
-    /// A member that never campaigns has lost its leader, and asks whether it was removed.
+    /// A member that does not campaign has lost its leader, and asks whether it was removed.
     RemovalQuery,
     /// Tells a node that a committed membership has removed it, in response to its `VoteRequest` or `RemovalQuery`.
     Removed {

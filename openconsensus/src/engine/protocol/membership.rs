@@ -479,11 +479,11 @@ impl<C: TypeConfig> Engine<C> {
         (!has_notice && self.log.membership_at().log_id.index <= self.log.committed()).then_some(self.store)
     }
 
-    /// Whether this is a member that sends no vote requests, and so would never get a removal notice in response.
-    fn never_campaigns(&self) -> bool {
+    /// Whether this is a member that sends no vote requests, and so would get no removal notice in response.
+    fn sends_no_vote_requests(&self) -> bool {
         match self.standing() {
             Standing::Learner => true,
-            Standing::Voter => self.elections_paused,
+            Standing::Voter => self.elections_paused || self.snapshots.installing.is_some(),
             Standing::Outsider => self.removal.is_discarded,
             Standing::Removed => false,
         }
@@ -492,7 +492,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Called at an election timeout without a campaign. The leader may be silent because it has removed this node, in
     /// which case a member responds with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
-        if self.never_campaigns() {
+        if self.sends_no_vote_requests() {
             let others: Vec<_> =
                 self.log.membership().nodes().keys().copied().filter(|id| *id != self.id).collect();
             others.into_iter().for_each(|peer| self.send(peer, Body::RemovalQuery));
@@ -536,7 +536,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Handles a removal notice. It is accepted only in response to the current campaign, or to the query of
-    /// a leaderless node that never campaigns. It is ignored if this node knows a later membership: then the node was
+    /// a leaderless node that does not campaign. It is ignored if this node knows a later membership: then the node was
     /// added again, and the sender does not know that yet.
     ///
     /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks a
@@ -548,7 +548,7 @@ impl<C: TypeConfig> Engine<C> {
         campaign: Option<u64>,
         membership: LogId,
     ) {
-        let has_asked = campaign.is_none() && self.never_campaigns() && self.leader().is_none();
+        let has_asked = campaign.is_none() && self.sends_no_vote_requests() && self.leader().is_none();
         // A member's store is never added again, so any committed membership after one that names it is proof. The effective
         // membership may be an uncommitted entry of a later term than that proof.
         let committed = self.log.committed_membership();

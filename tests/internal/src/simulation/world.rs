@@ -429,6 +429,10 @@ impl World {
                 self.count_build(id);
             }
             SnapshotEffect::Send { id: snapshot, peer, term, recipient } => {
+                assert!(
+                    node.engine().membership().is_member(peer),
+                    "node {id} sends a snapshot to the removed node {peer}"
+                );
                 let delayed_us = Some(self.now_us + 1000 * self.config.election_timeout_ms);
                 env.to_send.push_back(Transfer { id: snapshot, peer, term, recipient, delayed_us });
                 self.count_needless_snapshot(id, peer, term);

@@ -217,10 +217,12 @@ impl<C: TypeConfig> Context<'_, C> {
         self.effects.reads.push(LogRead { id, range, bytes_max });
     }
 
-    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is unresponsive. A witness or a diverged
-    /// leader has no state for a full peer.
+    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is unresponsive or removed. A witness or a
+    /// diverged leader has no state for a full peer.
     fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
-        if progress.first_snapshot.is_after(self.snapshots.stored().index) {
+        if progress.removal_deadline.is_some()
+            || progress.first_snapshot.is_after(self.snapshots.stored().index)
+        {
             return;
         }
         // If there is no readable snapshot, a new one is being built.

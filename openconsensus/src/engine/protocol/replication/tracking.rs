@@ -73,6 +73,8 @@ impl<C: TypeConfig> Leader<C> {
     }
 
     /// Stops tracking removed nodes that have been sent their committed removal, or whose grace period has expired.
+    ///
+    /// It also drops one that would need a snapshot. Without heartbeats, that node soon asks whether it was removed.
     pub(in crate::engine::protocol) fn drop_removed_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, removed_at) = (cx.log.committed(), cx.log.membership_at().log_id.index);
         if committed < removed_at {
@@ -80,7 +82,14 @@ impl<C: TypeConfig> Leader<C> {
         }
         let is_expired = |progress: &Progress| {
             let is_informed = removed_at <= progress.commit_sent.min(progress.matched());
-            progress.removal_deadline.is_some_and(|removal_deadline| is_informed || removal_deadline <= now)
+            let needs_snapshot = || {
+                !matches!(progress.state(), ProgressState::Snapshot { .. })
+                    && (progress.first_snapshot.is_after(0)
+                        || cx.log.log_id_at(progress.next() - 1).is_none())
+            };
+            progress
+                .removal_deadline
+                .is_some_and(|deadline| is_informed || deadline <= now || needs_snapshot())
         };
         while let Some(progress) = self.peers.take(|_, progress| is_expired(progress)) {
             discard_snapshot(cx.effects, Some(progress));

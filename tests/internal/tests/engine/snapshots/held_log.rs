@@ -179,14 +179,34 @@ fn is_data_for_node_3(letter: &Letter) -> bool {
 }
 
 #[test]
-fn no_log_is_held_for_a_removed_node() {
+fn removed_node_needs_neither_held_log_nor_a_snapshot_to_learn_of_its_removal() {
     let mut cluster = with_slow_member();
     cluster.change(1, MembershipChange::Remove([3].into()));
     cluster.run_but(manual().heartbeat_interval_ms(), is_data_for_node_3);
     assert_eq!(held_entries(&cluster), 0);
-    cluster.run_until(4 * ELECTION_TIMEOUT_MS, "node 3 to learn of its removal", |cluster| {
+    cluster.run_until(2 * ELECTION_TIMEOUT_MS, "node 3 to learn of its removal", |cluster| {
         cluster.metrics(3).standing == Standing::Removed
     });
+    assert_eq!(cluster.metrics(3).counters.snapshots_installed, 0);
+}
+
+/// It does not campaign during an install, and waits long for the rest of a cancelled transfer.
+#[test]
+fn voter_learns_of_its_removal_during_an_install() {
+    let mut cluster = with_commands(3, manual(), 5, &[3]);
+    cluster.build_snapshot(1);
+    cluster.heal();
+    cluster.node_mut(3).is_installing_slow = true;
+    cluster.run_until(1000, "a snapshot to arrive", |cluster| cluster.node(3).installing.is_some());
+    cluster.change(1, MembershipChange::Remove([3].into()));
+    cluster.run_until(6 * ELECTION_TIMEOUT_MS, "node 3 to learn of its removal", |cluster| {
+        cluster.metrics(3).standing == Standing::Removed
+    });
+    assert!(cluster.metrics(3).is_installing_snapshot);
+    cluster.speed_up(3);
+    cluster.run(10 * ELECTION_TIMEOUT_MS);
+    let metrics = cluster.metrics(3);
+    assert_eq!((metrics.standing, metrics.counters.elections_started), (Standing::Removed, 0));
 }
 
 #[test]
