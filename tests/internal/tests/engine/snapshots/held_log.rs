@@ -132,11 +132,6 @@ fn follower_that_catches_up_at_once_keeps_its_unapplied_log_within_the_limit() {
     assert!((metrics.last.index - metrics.applied.index) * ENTRY_BYTES < 2048, "{metrics:?}");
 }
 
-fn held_entries(cluster: &Cluster) -> u64 {
-    let metrics = cluster.metrics(1);
-    metrics.snapshot.index - metrics.purged.index
-}
-
 #[test]
 fn log_held_for_a_slow_peer_is_limited_in_bytes_by_default() {
     let tuning = Tuning { log_keep_bytes: 0, snapshot_jitter_percent: 0, ..Tuning::default() };
@@ -151,7 +146,7 @@ fn log_held_for_a_slow_peer_is_limited_in_bytes_by_default() {
         cluster.write(1, command);
         cluster.settle_but(is_data_for_node_3);
     }
-    assert_eq!(held_entries(&cluster), 40, "four snapshot intervals");
+    assert_eq!(held(&cluster, 1), 40, "four snapshot intervals");
 }
 
 #[test]
@@ -160,7 +155,7 @@ fn slow_peer_gets_only_the_held_log_that_a_slow_state_machine_leaves() {
     cluster.node_mut(1).is_machine_slow = true;
     cluster.write_many(1, &[8; 15]);
     cluster.run_but(2 * ELECTION_TIMEOUT_MS, is_data_for_node_3);
-    assert_eq!(held_entries(&cluster), 5);
+    assert_eq!(held(&cluster, 1), 5);
 }
 
 /// Node 3 responds to heartbeats, but lacks 15 entries that the leader's snapshot covers.
@@ -170,7 +165,7 @@ fn with_slow_member() -> Cluster {
     cluster.write_many(1, &[7; 15]);
     cluster.settle_but(is_data_for_node_3);
     cluster.build_snapshot(1);
-    assert_eq!(held_entries(&cluster), 15);
+    assert_eq!(held(&cluster, 1), 15);
     cluster
 }
 
@@ -183,14 +178,14 @@ fn removed_node_needs_neither_held_log_nor_a_snapshot_to_learn_of_its_removal() 
     let mut cluster = with_slow_member();
     cluster.change(1, MembershipChange::Remove([3].into()));
     cluster.run_but(manual().heartbeat_interval_ms(), is_data_for_node_3);
-    assert_eq!(held_entries(&cluster), 0);
+    assert_eq!(held(&cluster, 1), 0);
     cluster.run_until(2 * ELECTION_TIMEOUT_MS, "node 3 to learn of its removal", |cluster| {
         cluster.metrics(3).standing == Standing::Removed
     });
     assert_eq!(cluster.metrics(3).counters.snapshots_installed, 0);
 }
 
-/// It does not campaign during an install, and waits long for the rest of a cancelled transfer.
+/// A voter does not campaign during an install. Without a query, it would learn nothing until the install times out.
 #[test]
 fn voter_learns_of_its_removal_during_an_install() {
     let mut cluster = with_commands(3, manual(), 5, &[3]);
@@ -215,7 +210,7 @@ fn member_catches_up_after_its_removal_is_truncated() {
     cluster.isolate(&[1]);
     cluster.change(1, MembershipChange::Remove([3].into()));
     cluster.run(manual().heartbeat_interval_ms());
-    assert_eq!(held_entries(&cluster), 0, "the removal takes effect before it commits");
+    assert_eq!(held(&cluster, 1), 0, "the removal takes effect before it commits");
     cluster.run_until(20 * ELECTION_TIMEOUT_MS, "node 2 to lead", |cluster| cluster.is_leader(2));
     cluster.heal();
     cluster.run_until(4 * ELECTION_TIMEOUT_MS, "node 3 to be a current voter", |cluster| {
@@ -234,11 +229,11 @@ fn install_is_repeated_only_if_it_outlasts_the_held_log() {
         cluster.run_until(1000, "a snapshot to arrive", |cluster| cluster.node(3).installing.is_some());
         write(&mut cluster, written);
         cluster.build_snapshot(1);
-        assert_eq!(held_entries(&cluster), written.min(20));
+        assert_eq!(held(&cluster, 1), written.min(20));
         cluster.recover();
         assert_eq!(cluster.metrics(3).counters.snapshots_installed, installs);
         assert_eq!(cluster.metrics(1).counters.snapshots_unsent, 0, "no transfer is aborted");
-        assert_eq!(held_entries(&cluster), 0);
+        assert_eq!(held(&cluster, 1), 0);
     }
 }
 
@@ -280,8 +275,7 @@ fn log_held_for_a_peer_within_the_limit_does_not_exceed_it() {
     cluster.slow_disk(3);
     write(&mut cluster, 5);
     cluster.build_snapshot(1);
-    let metrics = cluster.metrics(1);
-    assert_eq!(metrics.snapshot.index - metrics.purged.index, 5);
+    assert_eq!(held(&cluster, 1), 5);
 }
 
 fn holding(mut config: Config, bytes_max: u64) -> ValidConfig {
