@@ -125,7 +125,7 @@ pub enum Body<C: TypeConfig> {
         /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is none or the
         /// leader no longer knows its term. A receiver that lacks this entry has lost data.
         matched: LogId,
-        /// The leader's [`HardState::forfeited_ms`](crate::HardState::forfeited_ms), which the receiver adopts.
+        /// The leader's [`HardState::clock_epoch`](crate::HardState::clock_epoch), which the receiver adopts.
         forfeited_ms: u64,
     },
     /// The response to a `Heartbeat`.

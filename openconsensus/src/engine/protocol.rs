@@ -261,7 +261,7 @@ impl<C: TypeConfig> Engine<C> {
             diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
             log,
-            clock: LogClock::new(now, recovered.time, recovered.hard_state.forfeited_ms),
+            clock: LogClock::new(now, recovered.time, recovered.hard_state.clock_epoch),
             writes: Writes::new(),
             stall_timeout: StallTimeout::default(),
             snapshots: Snapshots::new(recovered.snapshot, now),
@@ -442,7 +442,10 @@ impl<C: TypeConfig> Engine<C> {
             promise_ms,
             contradicted_at,
             diverged_at,
-            forfeited_ms,
+            clock_offset_ms: forfeited_ms.cast_signed(),
+            clock_epoch: forfeited_ms,
+            superseded_by: ClusterId::NONE,
+            disputed_at: None,
         }
     }
 

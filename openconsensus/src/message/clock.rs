@@ -10,6 +10,6 @@ pub struct VoterClock {
     pub wall: Option<LogTime>,
     /// The current log time, if it has followed the leader of the candidate's last entry since its start.
     pub log_time: Option<LogTime>,
-    /// Its [`HardState::forfeited_ms`](crate::HardState::forfeited_ms).
+    /// Its [`HardState::clock_epoch`](crate::HardState::clock_epoch).
     pub forfeited_ms: u64,
 }

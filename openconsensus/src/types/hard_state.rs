@@ -31,19 +31,31 @@ pub struct HardState<C: TypeConfig> {
     pub contradicted_at: Option<LogId>,
     /// The index at which a majority found that this replica's state differs.
     pub diverged_at: Option<Index>,
-    /// By how much [log time](crate::guide::reads#log-time) lags the wall clocks for good, because no majority has confirmed a downtime.
-    /// It exceeds any real lag while a split-off group has yet to compare its clocks.
-    pub forfeited_ms: u64,
+    /// This node's wall clock minus [log time](crate::guide::reads#log-time), from which it estimates log time after a restart.
+    pub clock_offset_ms: i64,
+    /// The term in which log time last lost time, or 0. `clock_offset_ms` holds only until the next loss.
+    pub clock_epoch: Term,
+    /// The restored or recovered cluster that has taken the place of this node's, or [`ClusterId::NONE`].
+    pub superseded_by: ClusterId,
+    /// The index at which a comparison found that the replicas differ, and that none has a majority.
+    pub disputed_at: Option<Index>,
 }
 
 impl<C: TypeConfig> HardState<C> {
     /// The `forfeited_ms` with which a split-off group starts.
     pub(crate) const UNKNOWN_FORFEIT_MS: u64 = 1 << 53;
 
-    /// The oldest version of the stored forms that holds this value. Version 1 has the fields up to `store`, and version 2 has all.
+    /// The oldest version of the stored forms that holds this value. Version 1 has the fields up to `store`, and version 3 has all.
+    /// Version 2 has those up to `diverged_at`, and one number that is both `clock_offset_ms` and `clock_epoch`.
     pub fn version(&self) -> u8 {
-        let Self { term, voted_for, commit, store, .. } = *self;
-        if *self == (Self { term, voted_for, commit, store, ..Self::default() }) { 1 } else { 2 }
+        let Self {
+            term, voted_for, commit, store, cluster, promise_ms, contradicted_at, diverged_at, ..
+        } = *self;
+        let first = Self { term, voted_for, commit, store, ..Self::default() };
+        let (clock_offset_ms, clock_epoch) = (self.clock_epoch.cast_signed(), self.clock_epoch);
+        let second =
+            Self { cluster, promise_ms, contradicted_at, diverged_at, clock_offset_ms, clock_epoch, ..first };
+        1 + u8::from(*self != first) + u8::from(*self != second)
     }
 }
 
@@ -58,7 +70,10 @@ impl<C: TypeConfig> Default for HardState<C> {
             promise_ms: 0,
             contradicted_at: None,
             diverged_at: None,
-            forfeited_ms: 0,
+            clock_offset_ms: 0,
+            clock_epoch: 0,
+            superseded_by: ClusterId::NONE,
+            disputed_at: None,
         }
     }
 }

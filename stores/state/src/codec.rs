@@ -24,7 +24,7 @@ pub const POSTCARD: &str = "postcard/2";
 
 /// Version 1 of the hard state begins with the term. Later ones begin with this number, which no term reaches, and their version.
 const HARD_STATE_MARK: Term = Term::MAX;
-const HARD_STATE_VERSION: u8 = 2;
+const HARD_STATE_VERSION: u8 = 3;
 
 /// The maximum size of the fields after an embedded value: a 64-bit and a 128-bit varint.
 const TAIL_BYTES_MAX: usize = 10 + 19;
@@ -88,11 +88,20 @@ impl<C: SendConfig> Codec<C> {
             promise_ms,
             contradicted_at,
             diverged_at,
-            forfeited_ms,
+            clock_offset_ms,
+            clock_epoch,
+            superseded_by,
+            disputed_at,
         } = *state;
         if 1 < state.version() || term == HARD_STATE_MARK {
-            encode(out, &(HARD_STATE_MARK, HARD_STATE_VERSION))?;
-            encode(out, &(cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms))?;
+            encode(out, &(HARD_STATE_MARK, state.version().max(2)))?;
+            encode(
+                out,
+                &(cluster, promise_ms, contradicted_at, diverged_at, clock_offset_ms.cast_unsigned()),
+            )?;
+        }
+        if 2 < state.version() {
+            encode(out, &(clock_epoch, superseded_by, disputed_at))?;
         }
         encode(out, &(term, voted_for.is_some()))?;
         let tail = (commit, store);
@@ -104,17 +113,21 @@ impl<C: SendConfig> Codec<C> {
 
     /// The inverse of [`encode_hard_state`](Self::encode_hard_state).
     pub fn decode_hard_state(&self, mut bytes: &[u8]) -> io::Result<HardState<C>> {
-        let (mut term, mut later): (Term, _) = (take(&mut bytes)?, (ClusterId::NONE, 0, None, None, 0));
+        let mut term: Term = take(&mut bytes)?;
+        let (mut second, mut third) = ((ClusterId::NONE, 0, None, None, 0_u64), None);
         if term == HARD_STATE_MARK {
             let version: u8 = take(&mut bytes)?;
-            if version != HARD_STATE_VERSION {
+            if !(2..=HARD_STATE_VERSION).contains(&version) {
                 return Err(unsupported(format!(
                     "its hard state has version {version}, but this program knows up to {HARD_STATE_VERSION}"
                 )));
             }
-            (later, term) = take(&mut bytes)?;
+            second = take(&mut bytes)?;
+            third = (2 < version).then(|| take(&mut bytes)).transpose()?;
+            term = take(&mut bytes)?;
         }
-        let (cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms) = later;
+        let (cluster, promise_ms, contradicted_at, diverged_at, offset) = second;
+        let (clock_epoch, superseded_by, disputed_at) = third.unwrap_or((offset, ClusterId::NONE, None));
         let (voted_for, (commit, store)) = match take(&mut bytes)? {
             true => self.extract(bytes, |id| self.node_id.decode(id).map(Some))?,
             false => (None, decode(bytes)?),
@@ -128,7 +141,10 @@ impl<C: SendConfig> Codec<C> {
             promise_ms,
             contradicted_at,
             diverged_at,
-            forfeited_ms,
+            clock_offset_ms: offset.cast_signed(),
+            clock_epoch,
+            superseded_by,
+            disputed_at,
         })
     }
 
@@ -291,13 +307,24 @@ pub(crate) mod tests {
             promise_ms: 8,
             contradicted_at: Some(LogId::new(9, 10)),
             diverged_at: Some(11),
-            forfeited_ms: 12,
+            clock_offset_ms: 12,
+            clock_epoch: 12,
+            ..HardState::default()
         };
         let mut bytes = Vec::new();
         postcard().encode_hard_state(&mut bytes, &state).unwrap();
         assert_eq!(bytes, [&[0xff; 9][..], &[1, 2, 7, 8, 1, 9, 10, 1, 11, 12, 3, 1, 4, 5, 6]].concat());
         assert_eq!(postcard().decode_hard_state(&bytes).unwrap(), state);
-        bytes[10] = 3;
+        let state =
+            HardState { clock_epoch: 13, superseded_by: ClusterId::new(14), disputed_at: Some(15), ..state };
+        bytes.clear();
+        postcard().encode_hard_state(&mut bytes, &state).unwrap();
+        assert_eq!(
+            bytes,
+            [&[0xff; 9][..], &[1, 3, 7, 8, 1, 9, 10, 1, 11, 12, 13, 14, 1, 15, 3, 1, 4, 5, 6]].concat()
+        );
+        assert_eq!(postcard().decode_hard_state(&bytes).unwrap(), state);
+        bytes[10] = 4;
         assert_eq!(postcard().decode_hard_state(&bytes).unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 

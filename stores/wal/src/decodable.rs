@@ -16,7 +16,17 @@ pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(meta: GroupMeta) -> Res
     let voted_for = hard_state.vote.map(|vote| K::decode_node_id(vote.into())).transpose()?;
     let (commit, store) = (hard_state.commit.max(commit_hint), StoreId::new(hard_state.store));
     let (term, later) = (hard_state.term, hard_state.later.as_deref().copied().unwrap_or_default());
-    let LaterFields { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms } = later;
+    let LaterFields {
+        version: _,
+        cluster,
+        promise_ms,
+        contradicted_at,
+        diverged_at,
+        clock_offset_ms,
+        clock_epoch,
+        superseded_by,
+        disputed_at,
+    } = later;
     let hard_state = HardState {
         term,
         voted_for,
@@ -26,7 +36,10 @@ pub(crate) fn log_state<C: TypeConfig, K: EntryCodec<C>>(meta: GroupMeta) -> Res
         promise_ms,
         contradicted_at,
         diverged_at,
-        forfeited_ms,
+        clock_offset_ms,
+        clock_epoch,
+        superseded_by,
+        disputed_at,
     };
     Ok(LogState { hard_state, purged, last })
 }

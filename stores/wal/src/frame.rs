@@ -160,22 +160,24 @@ pub(crate) struct RawHardState {
     pub(crate) later: Option<Box<LaterFields>>,
 }
 
-/// The fields that version 2 of the hard state adds.
+/// The fields that versions 2 and 3 of the hard state add.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaterFields {
+    pub(crate) version: u8,
     pub(crate) cluster: ClusterId,
     pub(crate) promise_ms: u64,
     pub(crate) contradicted_at: Option<LogId>,
     pub(crate) diverged_at: Option<Index>,
-    pub(crate) forfeited_ms: u64,
+    pub(crate) clock_offset_ms: i64,
+    pub(crate) clock_epoch: Term,
+    pub(crate) superseded_by: ClusterId,
+    pub(crate) disputed_at: Option<Index>,
 }
-
-/// The upper half of the word that says whether there is a vote. It is 0 in version 1.
-const HARD_STATE_VERSION: u32 = 2;
 
 impl RawHardState {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let version = if self.later.is_some() { HARD_STATE_VERSION } else { 0 };
+        // The upper half of the word that says whether there is a vote. It is 0 in version 1.
+        let version = self.later.as_ref().map_or(0, |later| u32::from(later.version));
         out.extend(self.term.to_le_bytes());
         out.extend(self.commit.to_le_bytes());
         out.extend((version << 16 | u32::from(self.vote.is_some())).to_le_bytes());
@@ -194,7 +196,7 @@ impl RawHardState {
         let vote = if_present(word & 0xffff, vote.to_vec())?;
         let later = match word >> 16 {
             0 => None,
-            HARD_STATE_VERSION => Some(Box::new(LaterFields::take(from)?)),
+            version @ (2 | 3) => Some(Box::new(LaterFields::take(version as u8, from)?)),
             _ => return None,
         };
         Some(Self { term, commit, vote, store, later })
@@ -203,23 +205,50 @@ impl RawHardState {
 
 impl LaterFields {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms } = *self;
+        let Self {
+            version,
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            clock_offset_ms,
+            clock_epoch,
+            superseded_by,
+            disputed_at,
+        } = *self;
         out.extend(cluster.bits().to_le_bytes());
         out.extend(promise_ms.to_le_bytes());
         out.extend(u32::from(contradicted_at.is_some()).to_le_bytes());
         out.extend(purge_body(contradicted_at.unwrap_or_default()));
         out.extend(u32::from(diverged_at.is_some()).to_le_bytes());
         out.extend(diverged_at.unwrap_or_default().to_le_bytes());
-        out.extend(forfeited_ms.to_le_bytes());
+        out.extend(clock_offset_ms.to_le_bytes());
+        if 2 < version {
+            out.extend(clock_epoch.to_le_bytes());
+            out.extend(superseded_by.bits().to_le_bytes());
+            out.extend(u32::from(disputed_at.is_some()).to_le_bytes());
+            out.extend(disputed_at.unwrap_or_default().to_le_bytes());
+        }
     }
 
-    fn take(from: &mut Decoder<'_>) -> Option<Self> {
-        Some(Self {
+    fn take(version: u8, from: &mut Decoder<'_>) -> Option<Self> {
+        let second = Self {
+            version,
             cluster: ClusterId::new(from.read_u128()?),
             promise_ms: from.read_u64()?,
             contradicted_at: if_present(from.read_u32()?, from.log_id()?)?,
             diverged_at: if_present(from.read_u32()?, from.read_u64()?)?,
-            forfeited_ms: from.read_u64()?,
+            clock_offset_ms: from.read_u64()?.cast_signed(),
+            ..Self::default()
+        };
+        if version == 2 {
+            return Some(Self { clock_epoch: second.clock_offset_ms.cast_unsigned(), ..second });
+        }
+        Some(Self {
+            clock_epoch: from.read_u64()?,
+            superseded_by: ClusterId::new(from.read_u128()?),
+            disputed_at: if_present(from.read_u32()?, from.read_u64()?)?,
+            ..second
         })
     }
 }
@@ -420,7 +449,10 @@ mod tests {
             promise_ms: 8,
             contradicted_at: Some(LogId::new(9, 10)),
             diverged_at: Some(11),
-            forfeited_ms: 12,
+            clock_offset_ms: 12,
+            clock_epoch: 12,
+            version: 2,
+            ..LaterFields::default()
         };
         let second = RawHardState { later: Some(Box::new(later)), ..hard_state(Some(vec![3])) };
         let mut second_body = hard_body(&[3], 1);
@@ -428,7 +460,16 @@ mod tests {
         for (number, bytes) in [(7, 16), (8, 8), (1, 4), (9, 8), (10, 8), (1, 4), (11, 8), (12, 8)] {
             second_body.extend(&u128::to_le_bytes(number)[..bytes]);
         }
+        let (superseded_by, disputed_at) = (ClusterId::new(14), Some(15));
+        let later = LaterFields { version: 3, clock_epoch: 13, superseded_by, disputed_at, ..later };
+        let third = RawHardState { later: Some(Box::new(later)), ..second.clone() };
+        let mut third_body = second_body.clone();
+        third_body[18] = 3;
+        for (number, bytes) in [(13, 8), (14, 16), (1, 4), (15, 8)] {
+            third_body.extend(&u128::to_le_bytes(number)[..bytes]);
+        }
         let cases = [
+            (Kind::HardState, encode(&third), third_body, FrameBody::HardState(third)),
             (Kind::HardState, encode(&second), second_body, FrameBody::HardState(second)),
             (
                 Kind::Begin,

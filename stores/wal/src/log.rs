@@ -162,7 +162,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
             promise_ms,
             contradicted_at,
             diverged_at,
-            forfeited_ms,
+            clock_offset_ms,
+            clock_epoch,
+            superseded_by,
+            disputed_at,
         } = state;
         let mut vote = None;
         if let Some(id) = &voted_for
@@ -170,7 +173,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
         {
             return Either::Left(invalid_input(error));
         }
-        let later = LaterFields { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms };
+        let later = LaterFields {
+            version: state.version(),
+            cluster,
+            promise_ms,
+            contradicted_at,
+            diverged_at,
+            clock_offset_ms,
+            clock_epoch,
+            superseded_by,
+            disputed_at,
+        };
         let later = (1 < state.version()).then(|| Box::new(later));
         let hard_state = RawHardState { term, commit, vote, store: store.bits(), later };
         Either::Right(self.handle.call(Call::HardState(hard_state)))

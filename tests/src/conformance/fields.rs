@@ -167,7 +167,10 @@ structs! {
         promise_ms: "a restarted node helps elect a leader while another holds a lease, and reads return stale data",
         contradicted_at: "a restarted node serves a history that its cluster has contradicted",
         diverged_at: "a restarted replica serves a state that is known to differ",
-        forfeited_ms: "log time jumps after a restart, and ends leases early",
+        clock_offset_ms: "log time jumps after a restart, and ends leases early",
+        clock_epoch: "an outdated offset makes log time jump after a restart",
+        superseded_by: "a restarted node serves beside the cluster that has replaced its own",
+        disputed_at: "restarted replicas serve states that are known to differ",
     }
     LogState<C> where C: TypeConfig {
         hard_state,

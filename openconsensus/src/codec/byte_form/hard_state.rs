@@ -1,4 +1,4 @@
-//! The two versions of the byte forms that contain a hard state. Version 2 is version 1, followed by the hard state's later fields.
+//! The versions of the byte forms that contain a hard state. Each is the previous one, followed by the fields that it adds.
 
 use bytes::Bytes;
 
@@ -56,14 +56,21 @@ where
         promise_ms,
         contradicted_at,
         diverged_at,
-        forfeited_ms,
+        clock_offset_ms,
+        clock_epoch,
+        superseded_by,
+        disputed_at,
     } = state;
     kind.encode_as(state.version(), |out| {
         value.put(out)?;
-        if state.version() == 1 {
-            return Ok(());
+        if 1 < state.version() {
+            let offset = clock_offset_ms.cast_unsigned();
+            Field::<C, K, _>::put(&((cluster, promise_ms), ((contradicted_at, diverged_at), offset)), out)?;
         }
-        Field::<C, K, _>::put(&((cluster, promise_ms), ((contradicted_at, diverged_at), forfeited_ms)), out)
+        if 2 < state.version() {
+            Field::<C, K, _>::put(&(clock_epoch, (superseded_by, disputed_at)), out)?;
+        }
+        Ok(())
     })
 }
 
@@ -73,15 +80,36 @@ where
     K: EntryCodec<C>,
     T: WithHardState<C> + Field<C, K>,
 {
-    let second = |bytes: &mut Bytes| {
-        let mut value = T::take(bytes)?;
-        let state = value.hard_state();
-        state.cluster = Field::<C, K, _>::take(bytes)?;
-        state.promise_ms = Field::<C, K, _>::take(bytes)?;
-        state.contradicted_at = Field::<C, K, _>::take(bytes)?;
-        state.diverged_at = Field::<C, K, _>::take(bytes)?;
-        state.forfeited_ms = Field::<C, K, _>::take(bytes)?;
-        Ok(value)
-    };
-    kind.decode_versions(bytes, &[T::take, second])
+    kind.decode_versions(bytes, &[T::take, take_second::<C, K, T>, take_third::<C, K, T>])
+}
+
+fn take_second<C, K, T>(bytes: &mut Bytes) -> Result<T, CodecError>
+where
+    C: TypeConfig,
+    K: EntryCodec<C>,
+    T: WithHardState<C> + Field<C, K>,
+{
+    let mut value = T::take(bytes)?;
+    let state = value.hard_state();
+    state.cluster = Field::<C, K, _>::take(bytes)?;
+    state.promise_ms = Field::<C, K, _>::take(bytes)?;
+    state.contradicted_at = Field::<C, K, _>::take(bytes)?;
+    state.diverged_at = Field::<C, K, _>::take(bytes)?;
+    state.clock_epoch = Field::<C, K, _>::take(bytes)?;
+    state.clock_offset_ms = state.clock_epoch.cast_signed();
+    Ok(value)
+}
+
+fn take_third<C, K, T>(bytes: &mut Bytes) -> Result<T, CodecError>
+where
+    C: TypeConfig,
+    K: EntryCodec<C>,
+    T: WithHardState<C> + Field<C, K>,
+{
+    let mut value = take_second::<C, K, T>(bytes)?;
+    let state = value.hard_state();
+    state.clock_epoch = Field::<C, K, _>::take(bytes)?;
+    state.superseded_by = Field::<C, K, _>::take(bytes)?;
+    state.disputed_at = Field::<C, K, _>::take(bytes)?;
+    Ok(value)
 }

@@ -295,13 +295,13 @@ where
 {
     let (recovered, _, _reader) =
         recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
-    let HardState { term, commit, forfeited_ms, .. } =
+    let HardState { term, commit, clock_offset_ms, clock_epoch, .. } =
         recovered.first_hard_state().unwrap_or(recovered.hard_state);
     // Move to a new term and store id: the old store may have voted in this term, and its peers still expect the old
     // id.
     let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
-    // Log time continues, so it must not make up for the time that the old cluster has forfeited.
-    let hard_state = HardState { term, commit, store, forfeited_ms, ..HardState::default() };
+    // Log time continues, so it must not make up for the time that the old cluster has lost.
+    let hard_state = HardState { term, commit, store, clock_offset_ms, clock_epoch, ..HardState::default() };
     log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
     let cluster = ClusterId::generate(runtime.random_bits());
     let stores = inserted([(id, store)]);

@@ -71,7 +71,7 @@ pub(in crate::engine) struct LogClock<C: TypeConfig> {
     log: Reading,
     /// The best known reading of the log time of a term's leader. Unlike `log`, it ignores entries that were old on arrival.
     sample: Option<(Term, Reading)>,
-    /// See [`HardState::forfeited_ms`](crate::HardState::forfeited_ms).
+    /// See [`HardState::clock_epoch`](crate::HardState::clock_epoch).
     forfeited_ms: u64,
     /// The wall clock when it was last compared with the peers', while it is ahead of log time.
     compared: Option<Reading>,

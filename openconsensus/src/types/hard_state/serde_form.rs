@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{ClusterId, HardState, Index, LogId, StoreId, Term, TypeConfig};
 
 const MARK: Term = Term::MAX;
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 const FIELDS: &[&str] = &[
     "mark",
     "version",
@@ -28,6 +28,10 @@ const FIELDS: &[&str] = &[
     "contradicted_at",
     "diverged_at",
     "forfeited_ms",
+    "clock_offset_ms",
+    "clock_epoch",
+    "superseded_by",
+    "disputed_at",
 ];
 
 impl<C: TypeConfig> Serialize for HardState<C>
@@ -44,27 +48,37 @@ where
             promise_ms,
             contradicted_at,
             diverged_at,
-            forfeited_ms,
+            clock_offset_ms,
+            clock_epoch,
+            superseded_by,
+            disputed_at,
         } = self;
         let is_text = serializer.is_human_readable();
-        let is_marked = !is_text && (self.version() == VERSION || *term == MARK);
-        let has_all = is_text || is_marked;
-        let count = 4 + 2 * usize::from(is_marked) + 5 * usize::from(has_all);
+        let version = self.version().max(if is_text || *term == MARK { 2 } else { 1 });
+        let is_marked = !is_text && 1 < version;
+        let count = [4, 9, 12][usize::from(version - 1)] + 2 * usize::from(is_marked);
         let mut out = serializer.serialize_struct("HardState", count)?;
         if is_marked {
             out.serialize_field("mark", &MARK)?;
-            out.serialize_field("version", &VERSION)?;
+            out.serialize_field("version", &version)?;
         }
         out.serialize_field("term", term)?;
         out.serialize_field("voted_for", voted_for)?;
         out.serialize_field("commit", commit)?;
         out.serialize_field("store", store)?;
-        if has_all {
+        if 1 < version {
             out.serialize_field("cluster", cluster)?;
             out.serialize_field("promise_ms", promise_ms)?;
             out.serialize_field("contradicted_at", contradicted_at)?;
             out.serialize_field("diverged_at", diverged_at)?;
-            out.serialize_field("forfeited_ms", forfeited_ms)?;
+        }
+        if version == 2 {
+            out.serialize_field("forfeited_ms", clock_epoch)?;
+        } else if version == 3 {
+            out.serialize_field("clock_offset_ms", clock_offset_ms)?;
+            out.serialize_field("clock_epoch", clock_epoch)?;
+            out.serialize_field("superseded_by", superseded_by)?;
+            out.serialize_field("disputed_at", disputed_at)?;
         }
         out.end()
     }
@@ -96,10 +110,11 @@ where
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
-        let mut term = next(&mut fields)?;
+        let (mut term, mut version) = (next(&mut fields)?, 2);
         let is_marked = term == MARK;
         if is_marked {
-            check_version(next(&mut fields)?)?;
+            version = next(&mut fields)?;
+            check_version(version)?;
             term = next(&mut fields)?;
         }
         let (voted_for, commit, store) = (next(&mut fields)?, next(&mut fields)?, next(&mut fields)?);
@@ -111,8 +126,18 @@ where
         };
         let Some(cluster) = cluster else { return Ok(first) };
         let (promise_ms, contradicted_at) = (next(&mut fields)?, next(&mut fields)?);
-        let (diverged_at, forfeited_ms) = (next(&mut fields)?, next(&mut fields)?);
-        Ok(HardState { cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms, ..first })
+        let second =
+            HardState { cluster, promise_ms, contradicted_at, diverged_at: next(&mut fields)?, ..first };
+        let (clock_offset_ms, clock_epoch) = match (self.is_text, version) {
+            (true, _) => (next(&mut fields)?, fields.next_element()?),
+            (false, 2) => (next::<u64, _>(&mut fields)?.cast_signed(), None),
+            (false, _) => (next(&mut fields)?, Some(next(&mut fields)?)),
+        };
+        let Some(clock_epoch) = clock_epoch else {
+            return Ok(HardState { clock_offset_ms, clock_epoch: clock_offset_ms.cast_unsigned(), ..second });
+        };
+        let (superseded_by, disputed_at) = (next(&mut fields)?, next(&mut fields)?);
+        Ok(HardState { clock_offset_ms, clock_epoch, superseded_by, disputed_at, ..second })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
@@ -127,6 +152,10 @@ where
             contradicted_at,
             diverged_at,
             forfeited_ms,
+            clock_offset_ms,
+            clock_epoch,
+            superseded_by,
+            disputed_at,
             ..
         } = Named::deserialize(MapAccessDeserializer::new(fields))?;
         check_version(version)?;
@@ -139,7 +168,10 @@ where
             promise_ms,
             contradicted_at,
             diverged_at,
-            forfeited_ms,
+            clock_offset_ms: clock_offset_ms | forfeited_ms.cast_signed(),
+            clock_epoch: clock_epoch | forfeited_ms,
+            superseded_by,
+            disputed_at,
         })
     }
 }
@@ -161,8 +193,16 @@ struct Named<Id> {
     promise_ms: u64,
     contradicted_at: Option<LogId>,
     diverged_at: Option<Index>,
+    /// In version 2, in place of the next two.
     #[serde(default)]
     forfeited_ms: u64,
+    #[serde(default)]
+    clock_offset_ms: i64,
+    #[serde(default)]
+    clock_epoch: Term,
+    #[serde(default)]
+    superseded_by: ClusterId,
+    disputed_at: Option<Index>,
 }
 
 fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(fields: &mut A) -> Result<T, A::Error> {

@@ -1,4 +1,4 @@
-//! Both versions of the hard state, in the byte form and with serde.
+//! All versions of the hard state, in the byte form and with serde.
 
 use std::io::ErrorKind;
 
@@ -23,27 +23,40 @@ fn second() -> [HardState<Kv>; 6] {
         HardState { promise_ms: 150, ..first() },
         HardState { contradicted_at, ..first() },
         HardState { diverged_at: Some(0), ..first() },
-        HardState { forfeited_ms: 600, ..first() },
+        HardState { clock_offset_ms: 600, clock_epoch: 600, ..first() },
         HardState {
             voted_for: None,
             cluster,
             promise_ms: 150,
             contradicted_at,
             diverged_at: Some(5),
-            forfeited_ms: 600,
+            clock_offset_ms: 600,
+            clock_epoch: 600,
             ..first()
         },
     ]
 }
 
-fn log_states() -> [LogState<Kv>; 6] {
-    second().map(|hard_state| LogState { hard_state, purged: LogId::new(2, 5), last: LogId::new(3, 7) })
+fn third() -> [HardState<Kv>; 6] {
+    let (superseded_by, disputed_at) = (ClusterId::new(1 << 110), Some(0));
+    [
+        HardState { clock_offset_ms: 600, ..first() },
+        HardState { clock_offset_ms: -600, ..first() },
+        HardState { clock_epoch: 2, ..first() },
+        HardState { superseded_by, ..first() },
+        HardState { disputed_at, ..first() },
+        HardState { clock_epoch: 2, superseded_by, disputed_at, ..second()[5] },
+    ]
 }
 
-fn check_byte_form<T: ByteForm<Kv> + std::fmt::Debug>(name: &str, values: &[T]) {
+fn log_states(states: [HardState<Kv>; 6]) -> [LogState<Kv>; 6] {
+    states.map(|hard_state| LogState { hard_state, purged: LogId::new(2, 5), last: LogId::new(3, 7) })
+}
+
+fn check_byte_form<T: ByteForm<Kv> + std::fmt::Debug>(name: &str, version: u8, values: &[T]) {
     let encode = |value: &T| value.to_bytes::<PostcardCodec>().unwrap();
     check(name, values, encode, |bytes| T::from_bytes::<PostcardCodec>(bytes).unwrap());
-    assert!(values.iter().all(|value| encode(value)[4] == 2));
+    assert!(values.iter().all(|value| encode(value)[4] == version));
 }
 
 fn message_pack(value: &impl Serialize) -> Vec<u8> {
@@ -53,15 +66,16 @@ fn message_pack(value: &impl Serialize) -> Vec<u8> {
 }
 
 #[test]
-fn version_2_is_unchanged() {
-    check_byte_form("hard-state-2/byte-form.hex", &second());
-    check_byte_form("hard-state-2/byte-form-log-state.hex", &log_states());
-    check_postcard("hard-state-2/postcard.hex", &second());
-    check("hard-state-2/msgpack.hex", &second(), message_pack, |bytes| {
-        MessagePackCodec::decode(&bytes).unwrap()
-    });
-    let json = |state: &HardState<Kv>| serde_json::to_vec(state).unwrap();
-    check("hard-state-2/json.hex", &second(), json, |bytes| serde_json::from_slice(&bytes).unwrap());
+fn versions_2_and_3_are_unchanged() {
+    for (version, states) in [(2, second()), (3, third())] {
+        let file = |name| format!("hard-state-{version}/{name}.hex");
+        check_byte_form(&file("byte-form"), version, &states);
+        check_byte_form(&file("byte-form-log-state"), version, &log_states(states));
+        check_postcard(&file("postcard"), &states);
+        check(&file("msgpack"), &states, message_pack, |bytes| MessagePackCodec::decode(&bytes).unwrap());
+        let json = |state: &HardState<Kv>| serde_json::to_vec(state).unwrap();
+        check(&file("json"), &states, json, |bytes| serde_json::from_slice(&bytes).unwrap());
+    }
 }
 
 #[test]
@@ -95,7 +109,7 @@ fn version_1_opens_with_field_names_and_without() {
 fn a_later_version_is_rejected() {
     let mut bytes = Vec::new();
     PostcardCodec::encode(&second()[5], &mut bytes).unwrap();
-    bytes[10] += 1;
+    bytes[10] = 4;
     assert!(PostcardCodec::decode::<HardState<Kv>>(&bytes).is_err());
 
     let bytes = second()[5].to_bytes::<PostcardCodec>().unwrap();

@@ -231,7 +231,7 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
     let has_other_voter = needs_other_full_voter(world.nodes[&first].engine().membership(), first);
     let offset_ms = 365 * 24 * HOUR_MS;
     let before_ms = write(plan, planner, world);
-    let forfeited_ms = world.nodes[&first].view.hard_state.forfeited_ms.cast_signed();
+    let forfeited_ms = world.nodes[&first].view.hard_state.clock_offset_ms;
     let mut unset: Vec<u64> = plan.ids().collect();
     let mut after_ms = before_ms;
     while !unset.is_empty() {

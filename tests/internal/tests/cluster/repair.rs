@@ -91,14 +91,14 @@ async fn sole_voter_with_leases_serves_at_once_after_a_restart_or_recovery() {
 
 /// Otherwise log time would jump by that amount, and end leases early.
 #[tokio::test(start_paused = true)]
-async fn recovery_keeps_the_forfeited_time() {
+async fn recovery_keeps_the_offset_of_the_clock() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
     cluster.stop(1).await;
     let mut log = cluster.log(1);
     let hard_state = log.load().await.unwrap().hard_state;
-    log.save_hard_state(HardState { forfeited_ms: 100_000, ..hard_state }).await.unwrap();
+    log.save_hard_state(HardState { clock_offset_ms: 100_000, ..hard_state }).await.unwrap();
     recover(&cluster, 1).await;
-    assert_eq!(cluster.log(1).load().await.unwrap().hard_state.forfeited_ms, 100_000);
+    assert_eq!(cluster.log(1).load().await.unwrap().hard_state.clock_offset_ms, 100_000);
 }
 
 /// An intact state machine is enough to recover, even if the log is lost.

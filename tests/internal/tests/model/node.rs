@@ -254,9 +254,13 @@ fn hash_hard_state(hard_state: &HardState<Test>, to: &mut Fingerprint<'_, Test>)
         promise_ms,
         contradicted_at,
         diverged_at,
-        forfeited_ms,
+        clock_offset_ms,
+        clock_epoch,
+        superseded_by,
+        disputed_at,
     } = hard_state;
-    to.value((cluster, promise_ms, contradicted_at, diverged_at, forfeited_ms));
+    to.value((cluster, promise_ms, contradicted_at, diverged_at));
+    to.value((clock_offset_ms, clock_epoch, superseded_by, disputed_at));
     to.value((term, commit, store));
     to.node(voted_for);
 }

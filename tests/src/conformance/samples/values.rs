@@ -235,16 +235,25 @@ pub(in crate::conformance) fn hard_states<C: TypeConfig>(samples: &impl Samples<
     let promised = HardState { promise_ms: 150, ..claimed };
     let contradicted = HardState { contradicted_at: Some(LogId::new(4, 9)), ..promised };
     let diverged = HardState { diverged_at: Some(0), ..contradicted };
-    let forfeited = HardState { forfeited_ms: 600, ..diverged };
+    let offset = HardState { clock_offset_ms: -600, ..diverged };
+    let lost = HardState { clock_epoch: 2, ..offset };
+    let superseded = HardState { superseded_by: values.cluster(), ..lost };
+    let disputed = HardState { disputed_at: Some(0), ..superseded };
     let extreme = HardState {
         cluster: ClusterId::new(u128::MAX),
         promise_ms: NUMBER_MAX,
         contradicted_at: Some(LogId::new(high, NUMBER_MAX)),
         diverged_at: Some(NUMBER_MAX),
-        forfeited_ms: NUMBER_MAX,
+        clock_offset_ms: i64::MAX,
+        clock_epoch: NUMBER_MAX,
+        superseded_by: ClusterId::new(u128::MAX),
+        disputed_at: Some(NUMBER_MAX),
         ..plain
     };
-    states.splice(7..7, [claimed, promised, contradicted, diverged, forfeited, extreme, plain]);
+    states.splice(
+        7..7,
+        [claimed, promised, contradicted, diverged, offset, lost, superseded, disputed, extreme, plain],
+    );
     states
 }
 
