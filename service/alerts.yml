@@ -185,16 +185,16 @@ groups:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} differs from that of Prometheus by {{ $value | humanizeDuration }}
-          description: Wrong clocks on a majority may end leases early. Check the time synchronization of the node, or of Prometheus if this fires on all nodes.
+          description: Clocks that are set while a majority is down may end leases early. Check the time synchronization of the node, or of Prometheus if this fires on all nodes.
       - alert: %Name%ClockAhead
-        # In seconds. A negative skew may last for ever, and needs no action. So does forfeited time.
-        expr: openconsensus_clock_skew_seconds > 3 and on (job, instance, node) %prefix%_build_info unless openconsensus_clock_skew_seconds - openconsensus_forfeited_seconds <= 3
+        # In seconds. A negative skew may last for ever, and needs no action.
+        expr: openconsensus_clock_skew_seconds > 3 and on (job, instance, node) %prefix%_build_info
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: The clock of node {{ $labels.node }} is {{ $value | humanizeDuration }} ahead of log time
-          description: If the clocks of a majority get ahead, log time jumps, and ends leases early. Correct its clock, or if that is right, those of the others. Restart a single node with a right clock when no lease matters.
+          description: Durations are right, but timestamps differ from its clock. Correct that clock. If all clocks are right, the command advance-time ends the lag, and every lease that much sooner.
       - alert: %Name%ElectionsPaused
         expr: openconsensus_condition{condition="elections_paused"} == 1 and on (job, instance, node) %prefix%_build_info
         for: 15m

@@ -99,7 +99,7 @@ pub enum Body<C: TypeConfig> {
         campaign: u64,
         /// Whether the vote is granted.
         granted: bool,
-        /// The voter's clocks, with a granted vote that is no pre-vote.
+        /// The voter's clock, with a granted vote that is no pre-vote.
         clock: Option<Box<VoterClock>>,
     },
     /// The leader's entries that follow `prev`; with no entries it asks whether `prev` matches.
@@ -125,8 +125,9 @@ pub enum Body<C: TypeConfig> {
         /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is none or the
         /// leader no longer knows its term. A receiver that lacks this entry has lost data.
         matched: LogId,
-        /// The leader's [`HardState::clock_epoch`](crate::HardState::clock_epoch), which the receiver adopts.
-        forfeited_ms: u64,
+        /// The leader's [`HardState::clock_epoch`](crate::HardState::clock_epoch).
+        #[cfg_attr(feature = "serde", serde(rename = "forfeited_ms"))]
+        epoch: Term,
     },
     /// The response to a `Heartbeat`.
     HeartbeatResponse {
@@ -137,8 +138,9 @@ pub enum Body<C: TypeConfig> {
         promise_ms: u64,
         /// The sender's election timeout, to which the leader adapts its heartbeats. 0 if unknown.
         election_timeout_ms: u64,
-        /// The sender's wall clock, if it has one.
-        wall: Option<LogTime>,
+        /// The sender's estimate of log time, if this leader has corrected it.
+        #[cfg_attr(feature = "serde", serde(rename = "wall"))]
+        log_time: Option<LogTime>,
     },
     /// Announces the commit index when there is nothing else to send. Has no response.
     Commit {
@@ -317,6 +319,15 @@ pub enum Body<C: TypeConfig> {
     Deleted,
     /// A message of a later release, decoded from the byte form. A node ignores it.
     Unknown,
+    /// The leader corrects the estimate of log time in a `HeartbeatResponse`.
+    LogTime {
+        /// As in `Heartbeat`.
+        epoch: Term,
+        /// The current log time.
+        time: LogTime,
+    },
+    /// A follower asks for a committed entry with a recent timestamp, for a [read](crate::Raft::read_time). Has no response.
+    TimestampRequest,
 }
 
 /// The kind of a vote request.

@@ -5,6 +5,7 @@ mod alone;
 mod compare;
 mod hosted;
 mod leadership;
+mod log_time;
 pub(crate) mod members;
 mod read;
 mod receive;

@@ -623,6 +623,8 @@ pub struct PauseRequest {
 pub struct ForgetLeaderRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClearDivergenceRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceTimeRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfigRequest {
     /// New values, keyed by the option names of `serve`. May be empty.

@@ -1,5 +1,8 @@
 //! `Application`: the state, commands and queries from which the crate builds a service.
 
+use std::any::TypeId;
+use std::sync::{PoisonError, RwLock};
+
 use openconsensus::{LogTime, TypeConfig};
 use openconsensus_store_state::StoredConfig;
 use serde::Serialize;
@@ -39,8 +42,8 @@ pub trait Application: Sized + 'static {
     /// The client gets the text of an error or panic, and the node keeps running.
     fn query(state: &<Self::Store as Queryable>::View, query: Self::Query) -> Result<Self::Output, BoxError>;
 
-    /// Takes the place of [`query`](Self::query) while the node knows the current log time, `now`. Compare
-    /// the times of [`Stamp`](crate::Stamp)s with that: the wall clock may differ from them by any amount.
+    /// Takes the place of [`query`](Self::query), and also gets the [current log time](openconsensus::Raft::read_time), `now`.
+    /// Compare the times of [`Stamp`](crate::Stamp)s with that: the wall clock may differ from them by any amount.
     ///
     /// # Errors
     ///
@@ -51,6 +54,9 @@ pub trait Application: Sized + 'static {
         now: LogTime,
     ) -> Result<Self::Output, BoxError> {
         let _ = now;
+        if !ignores_time::<Self>() {
+            WITHOUT_QUERY_AT.write().unwrap_or_else(PoisonError::into_inner).push(TypeId::of::<Self>());
+        }
         Self::query(state, query)
     }
 
@@ -69,6 +75,14 @@ pub trait Application: Sized + 'static {
         let _ = command;
         false
     }
+}
+
+/// The applications whose queries have reached the default of `query_at`.
+static WITHOUT_QUERY_AT: RwLock<Vec<TypeId>> = RwLock::new(Vec::new());
+
+/// Whether a query has shown that `A` has no use for log time.
+pub(crate) fn ignores_time<A: Application>() -> bool {
+    WITHOUT_QUERY_AT.read().unwrap_or_else(PoisonError::into_inner).contains(&TypeId::of::<A>())
 }
 
 pub(crate) type TypesOf<A> = <<A as Application>::Store as Store>::Types;

@@ -3,6 +3,7 @@
 //! [`main`] is a whole program. A program with commands of its own flattens [`Command`], or only [`AdminCommand`] and
 //! [`RepairCommand`].
 
+mod advance_time;
 pub(crate) mod autopilot;
 pub(crate) mod backup;
 #[cfg(feature = "certs")]

@@ -7,8 +7,10 @@ pub(crate) mod saved;
 
 use std::io;
 
+use openconsensus::{Freshness, ReadError};
+
 use self::data::DataService;
-use crate::metrics::clock::now_ms;
+use crate::application::{TypesOf, ignores_time};
 use crate::store::Queryable;
 use crate::{Application, BoxError, LogTime, NodeHandle, Service, Services, proto};
 
@@ -41,28 +43,21 @@ impl<A: Application> NodeHandle<A> {
     ///
     /// No leader confirms the read, the state is unreadable, or the query fails or panics.
     pub async fn query(&self, query: A::Query) -> Result<A::Output, BoxError> {
-        self.raft().read().await?;
+        let now = self.await_state(Freshness::Latest).await?;
         let (reader, running) = (self.reader().clone(), self.begin_query().await);
-        let now = self.log_time();
         let evaluate = move || {
             let _running = running;
-            A::Store::read_slowly(&reader, |state| evaluate_at::<A>(state, query, now))
+            A::Store::read_slowly(&reader, |state| A::query_at(state, query, now))
         };
         tokio::task::spawn_blocking(evaluate).await??.0
     }
 
-    fn log_time(&self) -> Option<LogTime> {
-        now_ms().checked_sub_signed(self.raft().metrics().clock_skew_ms()?).map(LogTime::from_millis)
-    }
-}
-
-fn evaluate_at<A: Application>(
-    state: &<A::Store as Queryable>::View,
-    query: A::Query,
-    now: Option<LogTime>,
-) -> Result<A::Output, BoxError> {
-    match now {
-        Some(now) => A::query_at(state, query, now),
-        None => A::query(state, query),
+    /// Waits until the state satisfies `freshness`, and returns the time for `query_at`. That can cost an entry, unless nothing uses it.
+    async fn await_state(&self, freshness: Freshness) -> Result<LogTime, ReadError<TypesOf<A>>> {
+        if ignores_time::<A>() {
+            self.raft().read_with(freshness).await.map(|_| LogTime::ZERO)
+        } else {
+            self.raft().read_time(freshness).await
+        }
     }
 }

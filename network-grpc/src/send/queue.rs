@@ -168,7 +168,7 @@ mod tests {
     use crate::testing::Text;
 
     fn heartbeat(round: u64) -> Message<Text> {
-        Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
+        Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 })
     }
 
     fn append(bytes: usize) -> Message<Text> {

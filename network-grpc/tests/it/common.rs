@@ -257,7 +257,7 @@ pub(crate) async fn eventually(what: &str, is_true: impl Fn() -> bool) {
 }
 
 pub(crate) fn heartbeat(round: u64) -> Message<Blob> {
-    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
+    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 })
 }
 
 /// An append of one entry with a command of `bytes`.

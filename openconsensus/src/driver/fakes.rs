@@ -67,7 +67,6 @@ fn metrics() -> RaftMetrics<U64> {
         quorum_contact_ms: None,
         leader_contact_ms: None,
         lease_ms: None,
-        forfeited_ms: 0,
         elections_paused: false,
         heartbeats_paused: false,
         disk_stalled: false,

@@ -98,11 +98,11 @@ impl<C: TypeConfig> Round<C> {
         }
     }
 
-    /// The wall-clock time at `now`. A pause between the readings makes it too early, and never too late.
+    /// The wall-clock time at `now`. A pause between the readings makes it too late, which can only lose log time.
     pub(crate) fn time_of_day(&mut self) -> LogTime {
         *self.time_of_day.get_or_insert_with(|| {
-            let wall = self.environment.wall_clock();
             let since_now = self.environment.now().saturating_duration_since(self.now);
+            let wall = self.environment.wall_clock();
             wall.checked_sub(since_now).unwrap_or(wall).into()
         })
     }

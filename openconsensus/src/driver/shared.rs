@@ -78,6 +78,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// The last index of the latest applied batch that contains a session write. Unlike the metrics, it is updated
     /// before that write's client gets its response.
     pub(crate) session_applied: AtomicU64,
+    /// The timestamp of the last applied entry. It is updated before a reader learns of that entry.
+    pub(crate) applied_time_ms: AtomicU64,
     pub(crate) spare_sessions: SpareSessions,
     /// The state machine stores sessions.
     pub(crate) stores_sessions: bool,
@@ -145,6 +147,7 @@ impl<C: TypeConfig> Shared<C> {
             throttle,
             is_quiesced: AtomicBool::new(false),
             session_applied: AtomicU64::new(0),
+            applied_time_ms: AtomicU64::new(0),
             spare_sessions: SpareSessions::default(),
             stores_sessions,
             is_witness,
@@ -239,7 +242,6 @@ impl<C: TypeConfig> Shared<C> {
             role: RoleName::Follower,
             leader: None,
             lease_ms: None,
-            forfeited_ms: 0,
             peers: BTreeMap::new(),
             fatal: Some(reason),
             ..RaftMetrics::clone(&last.metrics)

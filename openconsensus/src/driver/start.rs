@@ -157,7 +157,8 @@ async fn start<C: TypeConfig>(
     let flush = state_machine.make_durable();
     report_start(&recovered, sessions.is_some(), flush.is_some());
     let is_row_check_due = sessions.is_some() && !state_machine.is_witness();
-    let now = runtime.now();
+    // In this order, a pause cannot put the estimate of log time ahead.
+    let (wall, now) = (runtime.wall_clock(), runtime.now());
     let stored = log_state(&recovered);
     let refusal =
         if stored.hard_state.contradicted_at.is_some() { StartError::HistoryConflict } else { corruption };
@@ -173,7 +174,7 @@ async fn start<C: TypeConfig>(
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
     let log_hold = LogHold::new(host_held, log.free_space());
     engine.limit_held_bytes(log_hold.limits(&config));
-    engine.step(now, Input::TimeOfDay { time: runtime.wall_clock().into() });
+    engine.step(now, Input::TimeOfDay { time: wall.into() });
 
     let admission = Admission::new(&log, network);
     engine.guard_memberships(admission.membership_guard());
@@ -181,6 +182,7 @@ async fn start<C: TypeConfig>(
     let (shared, _guard) =
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
     avoid_replay(&state_machine, sessions.as_ref(), &mut engine, &shared);
+    shared.applied_time_ms.store(applied.time.as_millis(), Ordering::Release);
     publish_fault(&engine, &shared, now);
     let catch_up = catch_up(cached.log.clone());
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;

@@ -131,8 +131,7 @@ impl Node {
     /// Node 2, whose wall clock agrees with this node's, grants its vote.
     fn grant_vote(&self, kind: VoteKind, campaign: u64) {
         let term = self.metrics().term;
-        let clock =
-            VoterClock { wall: Some(self.runtime.wall_clock().into()), log_time: None, forfeited_ms: 0 };
+        let clock = VoterClock { estimate: Some(self.runtime.wall_clock().into()), log_time: None, epoch: 0 };
         self.deliver(
             2,
             term,

@@ -215,8 +215,8 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
                 to.part(entries);
             }
             Self::AppendResponse { result } => to.value(result),
-            Self::Heartbeat { round, commit, matched, forfeited_ms: _ } => to.value((round, commit, matched)),
-            Self::HeartbeatResponse { round, promise_ms, election_timeout_ms, wall: _ } => {
+            Self::Heartbeat { round, commit, matched, epoch: _ } => to.value((round, commit, matched)),
+            Self::HeartbeatResponse { round, promise_ms, election_timeout_ms, log_time: _ } => {
                 to.value((round, promise_ms, election_timeout_ms));
             }
             Self::Commit { commit } => to.value(commit),
@@ -231,6 +231,8 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
             Self::ChangeRequest { process, number, .. } => to.value((process, number)),
             Self::ChangeResponse { number, answer } => to.value((number, answer.as_ref().ok())),
             Self::TimeoutNow | Self::TimeoutNowDeclined | Self::TransferDrained | Self::TransferAborted => {}
+            // No model has a wall clock.
+            Self::LogTime { .. } | Self::TimestampRequest => {}
             // Only the driver times stores.
             Self::RemovalQuery | Self::Deleted | Self::Speed(_) | Self::Unknown => {}
             Self::WriteRejected { number, rejection } => to.value((number, rejection)),

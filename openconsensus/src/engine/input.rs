@@ -22,14 +22,24 @@ pub enum Input<C: TypeConfig> {
     /// Fire the timers that are due. An early timeout is harmless.
     #[doc(alias = "tick")]
     Timeout,
-    /// The wall-clock time, which [log time](crate::guide::reads#log-time) follows as far as a majority confirms it. Step with it at start-up,
-    /// before `Initialize`, each timeout and each vote request, and whenever the clock may have been set. On
-    /// a leader, do so before each `Write` and each received [`WriteRequest`](crate::wire::Body::WriteRequest); on a follower, before each heartbeat.
+    /// The wall-clock time, by which [log time](crate::guide::reads#log-time) counts downtime. Step with it first after a start. The
+    /// engine must also see each step of the clock before the node stops, so repeat it before each timeout and each received heartbeat.
     ///
     /// Without this input, timestamps continue from the last entry of the log.
     TimeOfDay {
         /// The time.
         time: LogTime,
+    },
+    /// Have the leader commit an empty entry, so that a read sees a recent timestamp. It appends at most one in 200 ms, and none
+    /// while entries are in flight.
+    RequestTimestamp,
+    /// Move the leader's log time forward, which ends leases early. Yields [`Appended`](super::Reply::Appended) for an empty entry with the
+    /// new time, or [`NotLeader`](super::Reply::NotLeader).
+    AdvanceLogTime {
+        /// Identifies the reply.
+        request: RequestId,
+        /// The new time. An earlier one than the current changes nothing.
+        to: LogTime,
     },
     /// A host heartbeat arrived from the leader's host. It replaces the leader's heartbeats while the node is
     /// [quiesced](super::Engine::is_resting); step with it before any other input then.

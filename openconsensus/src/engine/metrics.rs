@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::monitoring::metrics::{Histograms, PeerMetrics, QueueMetrics, RaftMetrics};
-use crate::types::{HardState, LogId, TypeConfig, inserted};
+use crate::types::{LogId, TypeConfig, inserted};
 
 use super::Engine;
 use super::protocol::leader::Leader;
@@ -44,10 +44,6 @@ impl<C: TypeConfig> Engine<C> {
             peers: self.as_leader().map_or_else(BTreeMap::new, |leader| self.peer_metrics(leader, now)),
             quorum_contact_ms: self.quorum_contact(now).map(|contact| ms_since(contact, now)),
             leader_contact_ms: self.leader_contact().map(|contact| ms_since(contact, now)),
-            forfeited_ms: match self.clock.forfeited_ms() {
-                ms if ms == HardState::<C>::UNKNOWN_FORFEIT_MS => 0,
-                ms => ms,
-            },
             lease_ms: self.lease_left(now).map(|left| left.as_millis() as u64),
             elections_paused: self.elections_paused,
             heartbeats_paused: self.heartbeats_paused,

@@ -170,15 +170,15 @@ fingerprint! { Engine<C> {
         last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     deadline: pause_yields_at;
-    part: role, log, clock, writes, snapshots, compaction, timers, quiescence, policy;
+    part: role, log, writes, snapshots, compaction, timers, quiescence, policy;
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
-    // The stall timeout only delays a step-down.
+    // The stall timeout only delays a step-down. Timestamps affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in, lone_bootstraps,
-        rations_catch_up, always_forwards, stall_timeout
+        rations_catch_up, always_forwards, stall_timeout, clock
 } }
 
 /// Why the driver should queue writes for now.
@@ -261,7 +261,7 @@ impl<C: TypeConfig> Engine<C> {
             diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
             log,
-            clock: LogClock::new(now, recovered.time, recovered.hard_state.clock_epoch),
+            clock: LogClock::new(now, recovered.last.term, recovered.time, &recovered.hard_state),
             writes: Writes::new(),
             stall_timeout: StallTimeout::default(),
             snapshots: Snapshots::new(recovered.snapshot, now),
@@ -353,7 +353,9 @@ impl<C: TypeConfig> Engine<C> {
     fn dispatch(&mut self, now: Instant, input: Input<C>) {
         match input {
             Input::Timeout => self.on_timeout(now),
-            Input::TimeOfDay { time } => self.on_time_of_day(now, time),
+            Input::TimeOfDay { time } => self.on_time_of_day(time),
+            Input::RequestTimestamp => self.request_timestamp(now, true),
+            Input::AdvanceLogTime { request, to } => self.on_advance_log_time(request, to),
             Input::LeaderHostHeartbeat { at } => self.on_leader_host_heartbeat(at),
             Input::HostSilent { host, heard_at } => self.on_host_silent(now, host, heard_at),
             Input::HostDown { host } => self.on_host_down(host),
@@ -432,7 +434,8 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn hard_state(&self) -> HardState<C> {
         let Self { term, voted_for, store, claimed_by, promise_ms, contradicted_at, diverged_at, .. } = *self;
-        let (commit, cluster, forfeited_ms) = (self.log.committed(), claimed_by, self.clock.forfeited_ms());
+        let (commit, cluster) = (self.log.committed(), claimed_by);
+        let (clock_offset_ms, clock_epoch) = self.clock.stored();
         HardState {
             term,
             voted_for,
@@ -442,8 +445,8 @@ impl<C: TypeConfig> Engine<C> {
             promise_ms,
             contradicted_at,
             diverged_at,
-            clock_offset_ms: forfeited_ms.cast_signed(),
-            clock_epoch: forfeited_ms,
+            clock_offset_ms,
+            clock_epoch,
             superseded_by: ClusterId::NONE,
             disputed_at: None,
         }

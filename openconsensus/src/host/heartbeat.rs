@@ -11,7 +11,7 @@ use crate::network::panics::contain;
 use crate::runtime::AsyncRuntime;
 use crate::sync::clock::reached;
 use crate::sync::lock;
-use crate::types::{GroupId, TypeConfig};
+use crate::types::{GroupId, LogTime, TypeConfig};
 
 use super::Inner;
 use super::stall::StallWatch;
@@ -26,6 +26,7 @@ where
     let Some(interval) = host.upgrade().map(|host| host.interval) else { return };
     let mut next = clock.now() + interval;
     let mut stalls = StallWatch::default();
+    let mut clocks = (clock.now(), LogTime::from(clock.wall_clock()));
     loop {
         reached(&clock, next).await;
         let now = clock.now();
@@ -48,6 +49,12 @@ where
         wake.into_iter().for_each(|group| host.send_input(group, Input::Wake));
         down.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostDown { host: peer }));
         up.into_iter().for_each(|(group, peer)| host.send_input(group, Input::HostUp { host: peer }));
+        // A quiesced group, too, must store the new offset of a clock that was set.
+        let (now, time) = (clock.now(), LogTime::from(clock.wall_clock()));
+        if !time.is_near(clocks.1 + (now - clocks.0)) {
+            clocks = (now, time);
+            host.nodes().values().for_each(|raft| raft.send_input(Input::TimeOfDay { time }));
+        }
         stalls.act(&host, finding);
         let excess = lock(&host.state.logs).excess(log_allowance);
         for (group, keep_bytes) in excess {

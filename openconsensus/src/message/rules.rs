@@ -61,10 +61,12 @@ impl<C: TypeConfig> Body<C> {
             Self::Append { .. } => Rules { is_bulk: true, ..ASSERTING },
             Self::Heartbeat { .. } | Self::Quiesce(Quiesce::Request { .. }) => ASSERTING,
             Self::Commit { .. } | Self::TimeoutNow => LEADER,
+            Self::LogTime { .. } => Rules { is_request: false, ..LEADER },
             // A node that cannot reach a healthy leader must not depose it.
             Self::VoteRequest { .. } | Self::TrialRequest { .. } => CANDIDATE,
             Self::WriteRequest { .. } | Self::ChangeRequest { .. } => Rules { is_bulk: true, ..REQUEST },
             Self::ReadRequest { .. }
+            | Self::TimestampRequest
             | Self::WriteResponse { .. }
             | Self::WriteRejected { .. }
             | Self::ChangeResponse { .. }
@@ -149,6 +151,8 @@ impl<C: TypeConfig> Message<C> {
             Body::VoteResponse { .. }
             | Body::AppendResponse { result: AppendResult::StaleTerm }
             | Body::HeartbeatResponse { .. }
+            | Body::LogTime { .. }
+            | Body::TimestampRequest
             | Body::ReadRequest { .. }
             | Body::WriteRequest { .. }
             | Body::WriteResponse { .. }

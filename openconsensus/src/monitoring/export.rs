@@ -188,7 +188,6 @@ impl MetricsExporter {
             quorum_contact_ms,
             leader_contact_ms,
             lease_ms,
-            forfeited_ms,
             elections_paused: _,
             heartbeats_paused: _,
             disk_stalled: _,
@@ -216,7 +215,6 @@ impl MetricsExporter {
         out.snapshot(*snapshot_bytes, *snapshot_age_ms);
         out.contacts(*quorum_contact_ms, *leader_contact_ms);
         out.gauge("openconsensus_lease_seconds", &[], seconds(*lease_ms));
-        out.gauge("openconsensus_forfeited_seconds", &[], seconds(Some(*forfeited_ms)));
         out.conditions(metrics);
         out.members(&membership.membership);
         out.queues(queues);

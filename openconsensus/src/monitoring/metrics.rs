@@ -223,8 +223,6 @@ pub struct RaftMetrics<C: TypeConfig> {
     /// On a leader with a lease, its remaining milliseconds; at most
     /// [`election_timeout_ms`](crate::Config::election_timeout_ms).
     pub lease_ms: Option<u64>,
-    /// By how much log time [lags right clocks for good](crate::guide::reads#forfeited-time).
-    pub forfeited_ms: u64,
     /// Whether this node starts no elections on its own, see [`Raft::pause_elections`](crate::Raft::pause_elections).
     pub elections_paused: bool,
     /// Whether this node sends no periodic heartbeats, see

@@ -104,7 +104,6 @@ impl<C: TypeConfig> Retype<C> for &RaftMetrics<C> {
             quorum_contact_ms: self.quorum_contact_ms,
             leader_contact_ms: self.leader_contact_ms,
             lease_ms: self.lease_ms,
-            forfeited_ms: self.forfeited_ms,
             elections_paused: self.elections_paused,
             heartbeats_paused: self.heartbeats_paused,
             disk_stalled: self.disk_stalled,

@@ -75,7 +75,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
     /// This node's wall clock minus the current [log time](crate::guide::reads#clock-skew), in milliseconds: positive if the clock is ahead.
     /// It is measured in this call or, with the feature `single-threaded`, when the metrics were published.
     ///
-    /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or receives a new entry.
+    /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or its leader has told it the time.
     pub fn clock_skew_ms(&self) -> Option<i64> {
         self.watch.latest().clock_skew_ms(self.clock.get())
     }

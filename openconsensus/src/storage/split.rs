@@ -50,8 +50,7 @@ impl<C: TypeConfig> AppliedState<C> {
             voted_for: Some(leader),
             commit: at.index,
             store,
-            clock_offset_ms: HardState::<C>::UNKNOWN_FORFEIT_MS.cast_signed(),
-            clock_epoch: HardState::<C>::UNKNOWN_FORFEIT_MS,
+            clock_offset_ms: HardState::<C>::UNKNOWN_OFFSET_MS,
             ..HardState::default()
         })
     }

@@ -31,7 +31,8 @@ pub struct HardState<C: TypeConfig> {
     pub contradicted_at: Option<LogId>,
     /// The index at which a majority found that this replica's state differs.
     pub diverged_at: Option<Index>,
-    /// This node's wall clock minus [log time](crate::guide::reads#log-time), from which it estimates log time after a restart.
+    /// This node's wall clock minus [log time](crate::guide::reads#log-time), from which it estimates log time after a restart. It
+    /// exceeds any real offset while the node has no estimate.
     pub clock_offset_ms: i64,
     /// The term in which log time last lost time, or 0. `clock_offset_ms` holds only until the next loss.
     pub clock_epoch: Term,
@@ -42,8 +43,8 @@ pub struct HardState<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> HardState<C> {
-    /// The `forfeited_ms` with which a split-off group starts.
-    pub(crate) const UNKNOWN_FORFEIT_MS: u64 = 1 << 53;
+    /// The `clock_offset_ms` of a node that has no estimate of log time.
+    pub(crate) const UNKNOWN_OFFSET_MS: i64 = 1 << 53;
 
     /// The oldest version of the stored forms that holds this value. Version 1 has the fields up to `store`, and version 3 has all.
     /// Version 2 has those up to `diverged_at`, and one number that is both `clock_offset_ms` and `clock_epoch`.

@@ -8,7 +8,7 @@ use super::ids::LogId;
 /// The leader's timestamp on an entry, in milliseconds since the Unix epoch. It is the same on all nodes, so a state
 /// machine may use it.
 ///
-/// It never decreases, and setting the leader's wall clock alone does not affect it. See [the guide](crate::guide::reads#log-time) for
+/// It never decreases, and no step of the wall clocks moves it while the cluster runs. See [the guide](crate::guide::reads#log-time) for
 /// its accuracy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -18,6 +18,9 @@ pub struct LogTime(u64);
 impl LogTime {
     /// The Unix epoch.
     pub const ZERO: Self = Self(0);
+
+    /// Clocks that differ by no more count as equal. It covers the delay of a message, and the steps of routine synchronization.
+    pub(crate) const TOLERANCE: Duration = Duration::from_millis(200);
 
     /// Creates a timestamp from milliseconds since the Unix epoch.
     pub const fn from_millis(millis: u64) -> Self {
@@ -32,6 +35,14 @@ impl LogTime {
     /// The time since `earlier`, saturating at zero.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
+    pub(crate) fn minus_ms(self, other: Self) -> i64 {
+        self.0.wrapping_sub(other.0).cast_signed()
+    }
+
+    pub(crate) fn is_near(self, other: Self) -> bool {
+        Duration::from_millis(self.0.abs_diff(other.0)) <= Self::TOLERANCE
     }
 }
 

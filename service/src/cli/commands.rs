@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::advance_time::{AdvanceTimeArgs, advance_time};
 use super::{
     BackupArgs, CampaignArgs, ClearDivergenceArgs, CompareArgs, ConfigArgs, ForgetLeaderArgs, LogArgs,
     MemberArgs, PauseArgs, PurgeArgs, RecoverArgs, RestoreArgs, SnapshotArgs, StatusArgs, TransferArgs,
@@ -24,6 +25,8 @@ pub enum AdminCommand<P: Program> {
     Compare(CompareArgs<P>),
     /// Let a node that has diverged serve its state again
     ClearDivergence(ClearDivergenceArgs<P>),
+    /// Move log time forward to the leader's clock, which ends leases and sessions that much sooner
+    AdvanceTime(AdvanceTimeArgs<P>),
     /// Build a snapshot on a node
     Snapshot(SnapshotArgs<P>),
     /// Purge the log of a node up to its latest snapshot or flush: for a disk that is nearly full
@@ -60,6 +63,7 @@ impl<P: Program> AdminCommand<P> {
             Self::Zones(args) => super::zones(args).await,
             Self::Transfer(args) => super::transfer(args).await,
             Self::Compare(args) => super::compare(args).await,
+            Self::AdvanceTime(args) => advance_time(args).await,
             Self::Snapshot(args) => super::snapshot(args).await,
             Self::Purge(args) => super::purge(args).await,
             Self::Campaign(args) => super::campaign(args).await,

@@ -86,6 +86,18 @@ impl Admin {
         Ok(())
     }
 
+    /// Moves log time forward to the leader's wall clock. Every lease and session ends that much sooner. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// `Unavailable` if no leader responds.
+    pub async fn advance_time(&self) -> Result<(), ClientError> {
+        let plan = self.plan(Target::Leader, Safety::LongRead);
+        self.admin_call::<proto::DoneResponse>(plan, "AdvanceTime", proto::AdvanceTimeRequest {})
+            .await
+            .map(drop)
+    }
+
     /// Changes the timeouts, limits and log filter of the node at `endpoint` until it restarts, and returns all
     /// settings. The keys are the option names of `serve`, and `changes` may be empty. Idempotent.
     ///

@@ -34,6 +34,7 @@ pub(crate) const LEADER_ONLY: &[&str] = &[
     "MoveMember",
     "ReplaceMember",
     "Compare",
+    "AdvanceTime",
     "SetZones",
     "SetCommitZones",
 ];
@@ -56,6 +57,7 @@ pub(crate) const RESTRICTED: &[&str] = &[
     "PauseHeartbeats",
     "ForgetLeader",
     "ClearDivergence",
+    "AdvanceTime",
     "Config",
     "SetZones",
     "SetCommitZones",
@@ -306,6 +308,13 @@ impl AdminCalls {
         self.counted("clear_divergence", proto::DoneResponse { failure })
     }
 
+    async fn advance_time(&self) -> proto::DoneResponse {
+        self.counted(
+            "advance_time",
+            proto::DoneResponse { failure: self.raft.advance_log_time().await.err() },
+        )
+    }
+
     async fn config(&self, request: proto::ConfigRequest) -> proto::ConfigResponse {
         let changed = self
             .settings
@@ -344,6 +353,7 @@ impl Methods for AdminCalls {
             "PauseHeartbeats" => unary(&self.pause_heartbeats(decode(request)?).await),
             "ForgetLeader" => unary(&self.forget_leader().await),
             "ClearDivergence" => unary(&self.clear_divergence().await),
+            "AdvanceTime" => unary(&self.advance_time().await),
             "Config" => unary(&self.config(decode(request)?).await),
             _ => return Err(unknown_method(method)),
         })

@@ -64,6 +64,7 @@ pub(crate) trait UntypedRaft: Send + Sync {
     fn purge_log(&self, upto: Index) -> BoxFuture<'_, Result<LogId, PurgeError>>;
     fn forget_leader(&self) -> BoxFuture<'_, Result<(), ForgetLeaderError>>;
     fn clear_divergence(&self) -> BoxFuture<'_, Result<(), Fatal>>;
+    fn advance_log_time(&self) -> BoxFuture<'_, Result<(), Failure>>;
     fn force_campaign(&self) -> Result<(), Fatal>;
     fn pause_elections(&self, paused: bool) -> Result<(), Fatal>;
     fn pause_heartbeats(&self, paused: bool) -> Result<(), Fatal>;
@@ -196,6 +197,10 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
 
     fn clear_divergence(&self) -> BoxFuture<'_, Result<(), Fatal>> {
         Box::pin(self.clear_divergence())
+    }
+
+    fn advance_log_time(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async { self.advance_log_time().await.map_err(IntoFailure::into_failure) })
     }
 
     fn force_campaign(&self) -> Result<(), Fatal> {

@@ -92,9 +92,7 @@ pub(super) async fn status(sources: Sources<'_>) -> StatusResponse {
     let own = status.health.get_or_insert_default();
     faults.extend(own.fault.take().filter(|fault| fault.name != openconsensus::HealthFault::Diverged.name()));
     let clock_skew_ms = raft.clock_skew_ms();
-    faults.extend(
-        clock_skew_ms.and_then(|ms| faults::clock_ahead(ms.saturating_sub_unsigned(metrics.forfeited_ms))),
-    );
+    faults.extend(clock_skew_ms.and_then(faults::clock_ahead));
     own.fault = faults.first().cloned();
 
     let (disk_bytes, clock_ms) = (disk.ok().map(|disk| disk.total()), clock::now_ms());

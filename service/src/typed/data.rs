@@ -92,15 +92,14 @@ impl<A: Application> DataService<A> {
     async fn query(&self, request: QueryRequest) -> Result<QueryResponse, Failure> {
         let encoding = encoding(request.encoding)?;
         let freshness = request.freshness.map_or(Freshness::Latest, Freshness::from);
-        self.node.raft().read_with(freshness).await.map_err(IntoFailure::into_failure)?;
+        let now = self.node.await_state(freshness).await.map_err(IntoFailure::into_failure)?;
         let (reader, running) = (self.node.reader().clone(), self.node.begin_query().await);
-        let now = self.node.log_time();
         let evaluate = move || {
             let _running = running;
             let query = request.query.unwrap_or_default().parse(encoding);
             let query = query.map_err(|error| refused(format!("invalid query: {error}")))?;
             let (output, index) = <A as Application>::Store::read_slowly(&reader, |state| {
-                catch_panic(|| super::evaluate_at::<A>(state, query, now).map_err(|error| error.to_string()))
+                catch_panic(|| A::query_at(state, query, now).map_err(|error| error.to_string()))
             })
             .map_err(not_ready)?;
             let output = Payload::of(&output.map_err(failed)?, encoding);

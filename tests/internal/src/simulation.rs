@@ -15,7 +15,7 @@
 //! | --- | --- | --- |
 //! | [`Oracle`](crate::engines::Oracle) | Raft's safety properties; durability before a promise; the rules of witnesses and zones | every step |
 //! | `clients.rs` | each response is true and comes once; no read is stale | every response |
-//! | `log_time.rs` | no change of leader shortens a lease while the wall clocks are right; a leader's step expires nothing | every commit; calm phase |
+//! | `log_time.rs` | no clock shortens a lease, unless those of a whole quorum were set while it was down; downtime counts | every commit; calm phase |
 //! | `run.rs` | liveness: one leader, equal logs, no pending request | calm phase |
 //! | `quiescence.rs` | an idle group quiesces, and still fails over | calm phase |
 //! | `priority.rs` | leadership settles on the preferred voter, and avoids a faulty one | calm phase |

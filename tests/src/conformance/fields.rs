@@ -216,7 +216,7 @@ structs! {
     }
     Route<C> where C: TypeConfig { from, to }
     NodeIdentity { store, cluster, is_bootstrapping, is_returning, wall: LEASES }
-    VoterClock { wall: LEASES, log_time: LEASES, forfeited_ms: LEASES }
+    VoterClock { estimate: LEASES, log_time: LEASES, epoch: LEASES }
     HealthReport { health, purged, has_paused_elections }
     Speed { fsync, call, entry, has_paused_elections }
     InstallSnapshot<C> where C: TypeConfig {
@@ -247,8 +247,8 @@ enums! {
         VoteResponse { kind, campaign, granted, clock }: ELECTION,
         Append { prev, entries, commit }: UNCOMMITTED,
         AppendResponse { result }: "replication stalls, or the leader commits entries that no quorum has",
-        Heartbeat { round, commit, matched, forfeited_ms }: "followers miss commits or their own data loss, and reads are not confirmed",
-        HeartbeatResponse { round, promise_ms, election_timeout_ms, wall }: STALE_READ,
+        Heartbeat { round, commit, matched, epoch }: "followers miss commits or their own data loss, and reads are not confirmed",
+        HeartbeatResponse { round, promise_ms, election_timeout_ms, log_time }: STALE_READ,
         Commit { commit }: UNCOMMITTED,
         ReadRequest { read, by_lease }: STALE_READ,
         ReadResponse { read, index }: STALE_READ,
@@ -280,6 +280,8 @@ enums! {
         Removed { campaign, membership }: REMOVAL,
         AdditionDiscarded { last }: REMOVAL,
         Deleted {}: REMOVAL,
+        LogTime { epoch, time }: LEASES,
+        TimestampRequest {}: "a query on a follower sees no lease expire",
         Host { 0 }: "a host misses the failure of another, or suspects a healthy one",
         Quiesce { 0 }: "groups do not quiesce, or stay quiesced after their leader has failed",
         Compare { 0 }: "a replica comparison fails, or reaches the wrong verdict",

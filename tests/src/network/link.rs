@@ -201,7 +201,7 @@ mod tests {
             .map(|round| {
                 Message::new(
                     1,
-                    Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                    Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, log_time: None },
                 )
             })
             .collect()

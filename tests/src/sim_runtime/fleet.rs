@@ -90,6 +90,8 @@ pub struct Fleet<W: App> {
     links: Arc<Mutex<Box<dyn Links<W>>>>,
     oracles: Oracles<W>,
     running: RefCell<BTreeMap<u64, Process>>,
+    /// By how much each wall clock is ahead.
+    clocks_ms: RefCell<BTreeMap<u64, i64>>,
 }
 
 impl<W: App> Fleet<W> {
@@ -100,9 +102,9 @@ impl<W: App> Fleet<W> {
         network.set_faults(delay(1));
         let disks = machines.map(|machine| (machine, Disk::new(machine, &world, oracles.clone()))).collect();
         let links: Box<dyn Links<W>> = Box::new(|_, _, _: &mut Message<W>| true);
-        let (bulk, moved, running) = Default::default();
+        let (bulk, moved, running, clocks_ms) = Default::default();
         let links = Arc::new(links.into());
-        Self { mode, config, world, network, bulk, disks, moved, links, oracles, running }
+        Self { mode, config, world, network, bulk, disks, moved, links, oracles, running, clocks_ms }
     }
 
     pub async fn with_config(sim: &Sim, mode: Mode, config: Config) -> Self {
@@ -139,6 +141,7 @@ impl<W: App> Fleet<W> {
     {
         self.kill(machine);
         let runtime = self.world.process(format!("machine {machine}"), NodeClock::exact());
+        runtime.set_wall_clock(self.clocks_ms.borrow().get(&machine).copied().unwrap_or(0));
         let (disk, port) = (self.disks[&machine].clone(), self.port(machine, None));
         let (program, stored) = if self.mode == Mode::Hosted {
             let options = options.workers(self.world.generator().usize(1..=3));
@@ -176,6 +179,14 @@ impl<W: App> Fleet<W> {
     pub fn wipe(&self, machine: u64) {
         self.kill(machine);
         drop(std::mem::take(&mut *self.disks[&machine].lock()));
+    }
+
+    /// Moves the wall clock of a machine, which may be down. A restart keeps the change.
+    pub fn step_wall_clock(&self, machine: u64, step_ms: i64) {
+        let mut clocks_ms = self.clocks_ms.borrow_mut();
+        let ahead_ms = clocks_ms.entry(machine).or_default();
+        *ahead_ms += step_ms;
+        self.runtime(machine).inspect(|runtime| runtime.set_wall_clock(*ahead_ms));
     }
 
     pub fn set_links(&self, links: impl Links<W>) {

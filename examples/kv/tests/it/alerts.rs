@@ -335,7 +335,10 @@ rules_fire! {
     fires_on_clock_jump: "KvClockLeaps" => |rule| drop(fires_after_clock_jump(rule));
     fires_on_skewed_clock: "KvClockSkewed" => |rule| status_names(&fires_after_clock_jump(rule), "clock_skewed");
     fires_on_clock_ahead_of_log_time: "KvClockAhead" => |rule| {
-        status_names(&fires_after_clock_jump(rule), "clock_ahead");
+        let cluster = fires_after_clock_jump(rule);
+        status_names(&cluster, "clock_ahead");
+        cluster.kv(&["advance-time"]).ok();
+        assert!(!cluster.kv(&["status", "--json"]).ok().contains("clock_ahead"));
     };
     fires_on_paused_elections: "KvElectionsPaused" => |rule| {
         let cluster = single(None, &[]);

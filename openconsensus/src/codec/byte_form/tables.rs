@@ -106,7 +106,7 @@ structs! {
     Route<C> { from, to }
     NodeIdentity { store, cluster, is_bootstrapping, is_returning, wall }
     HostIdentity { deployment, store, incarnation }
-    VoterClock { wall, log_time, forfeited_ms }
+    VoterClock { estimate, log_time, epoch }
     NodeHealth { applied, apply_delay_ms, fault }
     HealthReport { health, purged, has_paused_elections }
     Speed { fsync, call, entry, has_paused_elections }
@@ -141,8 +141,8 @@ bodies! {
     2 WriteRequest { process, number, condition, commands },
     3 AppendResponse { result },
     4 Commit { commit },
-    5 Heartbeat { round, commit, matched, forfeited_ms },
-    6 HeartbeatResponse { round, promise_ms, election_timeout_ms, wall },
+    5 Heartbeat { round, commit, matched, epoch },
+    6 HeartbeatResponse { round, promise_ms, election_timeout_ms, log_time },
     7 VoteRequest { kind, campaign, last },
     8 VoteResponse { kind, campaign, granted, clock },
     9 ReadRequest { read, by_lease },
@@ -177,6 +177,8 @@ bodies! {
     38 Host(message),
     39 Compare(message),
     40 Deleted,
+    41 LogTime { epoch, time },
+    42 TimestampRequest,
 }
 
 enums! {

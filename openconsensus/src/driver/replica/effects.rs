@@ -20,10 +20,6 @@ impl<C: TypeConfig> Replica<C> {
         self.engine.collect_effects(round.now, &mut round.effects);
         round.upcoming.step();
         if let Some(write) = round.effects.write.take() {
-            // A node persists its vote before it leads, so this refreshes the wall-clock time before every leadership.
-            if write.hard_state.is_some() {
-                self.read_wall_clock(round);
-            }
             self.log.push(write);
         }
         if !round.effects.messages.is_empty() {

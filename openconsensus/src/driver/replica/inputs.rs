@@ -11,7 +11,7 @@ use crate::driver::write::load_control::Overload;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
 use crate::error::{Fatal, WriteError};
-use crate::message::{Body, Message, Quiesce};
+use crate::message::{Body, Message};
 use crate::monitoring::health::HealthFault;
 use crate::monitoring::metrics::record;
 use crate::sync::{Reasons, lock};
@@ -81,15 +81,7 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     fn receive(&mut self, round: &mut Round<C>, from: C::NodeId, message: Message<C>) {
         let now = round.now;
-        // A command gets a timestamp, and these responses carry the clock.
-        if matches!(
-            message.body,
-            Body::WriteRequest { .. }
-                | Body::Heartbeat { .. }
-                | Body::Quiesce(Quiesce::Request { .. })
-                | Body::VoteRequest { .. }
-                | Body::IdentityRequest { .. }
-        ) {
+        if matches!(message.body, Body::Heartbeat { .. } | Body::IdentityRequest { .. }) {
             self.read_wall_clock(round);
         }
         self.publisher.is_stale |= self.peers.on_message(from, &message.body);
@@ -227,14 +219,18 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Gives the engine the wall-clock time, which it needs before it becomes leader, and before it appends a command.
-    pub(super) fn read_wall_clock(&mut self, round: &mut Round<C>) {
+    /// Gives the engine the wall-clock time, so that it notices a step.
+    fn read_wall_clock(&mut self, round: &mut Round<C>) {
         self.engine.step(round.now, Input::TimeOfDay { time: round.time_of_day() });
     }
 
     fn accept_input(&mut self, round: &mut Round<C>, input: Input<C>) {
         if let Input::Unreachable { peer: host } = input {
             return self.host_unreachable(round.now, host);
+        }
+        if let Input::TimeOfDay { .. } = input {
+            // That reading has aged in the inbox.
+            return self.read_wall_clock(round);
         }
         if let Input::SnapshotBuilt { meta, .. } = &input
             && !self.engine.has_reached(meta)
@@ -272,9 +268,6 @@ impl<C: TypeConfig> Replica<C> {
             return self.reject_writes_as_diverged();
         }
         let (now, leads) = (round.now, self.engine.leading_term().is_some());
-        if leads {
-            self.read_wall_clock(round);
-        }
         if !leads && self.engine.is_resting() && self.shared.writes.has_work(|| false) {
             // A quiesced follower must wake to learn whether it has a leader to forward to.
             self.engine.step(now, Input::Wake);

@@ -132,6 +132,7 @@ impl<C: TypeConfig> Requests<C> {
             | Input::TransferLeadership { request, .. }
             | Input::HandOver { request }
             | Input::ForgetLeader { request }
+            | Input::AdvanceLogTime { request, .. }
             | Input::BuildSnapshot { request }
             | Input::PurgeLog { request, .. }
             | Input::InstallSnapshot { request, .. } => *request = id,

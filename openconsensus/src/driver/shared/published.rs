@@ -41,14 +41,16 @@ impl<C: TypeConfig> Published<C> {
         Self { metrics: Arc::new(metrics), peers, health, network_failures: Box::default(), clocks }
     }
 
+    pub(crate) fn log_time(&self, clock: &dyn Clock) -> Option<LogTime> {
+        self.clocks.map(|Clocks { at, log, .. }| log + clock.now().saturating_duration_since(at))
+    }
+
     /// The wall clock minus log time. With a `clock` it is current, even if the node is quiesced and publishes nothing.
     pub(crate) fn clock_skew_ms(&self, clock: Option<&dyn Clock>) -> Option<i64> {
-        let Clocks { at, log, wall } = self.clocks?;
-        let (wall, log) = clock.map_or((wall, log), |clock| {
-            (clock.time_of_day(), log + clock.now().saturating_duration_since(at))
-        });
-        let millis = |time: LogTime| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        Some(millis(wall) - millis(log))
+        match clock {
+            Some(clock) => Some(clock.time_of_day().minus_ms(self.log_time(clock)?)),
+            None => self.clocks.map(|Clocks { log, wall, .. }| wall.minus_ms(log)),
+        }
     }
 
     /// The complete metrics. A node on a host needs its worker's histograms.

@@ -408,6 +408,7 @@ where
         if 1 < version {
             self.shared.admission.applied(version);
         }
+        self.shared.applied_time_ms.store(self.applied.time.as_millis(), Ordering::Release);
         if let Some(batch) = &kept {
             self.respond(batch, responses, responders);
         }
@@ -472,6 +473,7 @@ where
             )))),
             Ok(()) => {
                 tracing::info!(name: "raft.snapshot.installed", %node, %last, "installed a snapshot");
+                self.shared.applied_time_ms.store(applied.time.as_millis(), Ordering::Release);
                 self.applied = applied;
                 self.sessions = self.state_machine.sessions().await.map_err(|error| {
                     rules::snapshot_failure(last, &error, "reading the sessions of a snapshot")

@@ -183,7 +183,7 @@ fn entries_of_earlier_term_count_as_uncommitted() {
     node.deliver(
         3,
         term + 1,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
     );
     node.runtime.advance(Duration::from_secs(3));
     node.runtime.run();
@@ -203,7 +203,7 @@ fn abandoned_calls_do_not_grow_the_backlog() {
     let node = Node::start_with(config, &FakeLog::default(), &FakeStateMachine::default());
     // The worker does not run, so the messages stay in the inbox.
     for round in 1..100 {
-        let heartbeat = Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+        let heartbeat = Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
         drop(node.raft.receive(2, vec![node.message(1, heartbeat)]).now_or_never());
     }
     node.runtime.run();
@@ -226,7 +226,7 @@ fn receive_backpressure_delays_no_heartbeat() {
     };
     // The heartbeat is queued even though its `receive` call waits.
     let heartbeat =
-        message(Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 });
+        message(Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     drop(node.raft.receive(2, heartbeat).now_or_never());
     node.runtime.run();
     let heartbeat_responses = node.network.with(|state| {
@@ -312,7 +312,7 @@ fn leadership_watch_reports_start_and_stop() {
     node.deliver(
         3,
         term + 1,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
     );
     collect(&mut events);
     assert_eq!(events, [Some(LeadershipEvent::Stopped { term })]);
@@ -342,11 +342,7 @@ fn log_error_reports_end_of_leadership() {
 fn forwarded_write_times_out() {
     let node = Node::leader_of_three(Config::default());
     let term = node.metrics().term + 1;
-    node.deliver(
-        2,
-        term,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-    );
+    node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let mut write = Box::pin(node.raft.write(5));
     assert_eq!(node.runtime.run_until(write.as_mut()), None);
     let first = LogId::new(term, 9);
@@ -358,7 +354,7 @@ fn forwarded_write_times_out() {
         node.deliver(
             2,
             term,
-            Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+            Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
         );
     }
     assert_eq!(node.runtime.run_until(write), Some(Err(WriteError::Unknown { log_id: first })));

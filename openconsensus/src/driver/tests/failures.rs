@@ -74,11 +74,7 @@ fn panic_fails_read_despite_hung_disk() {
     let mut read = Box::pin(node.raft.read());
     assert!(read.as_mut().now_or_never().is_none());
     // A second leader in the same term violates an invariant.
-    node.deliver(
-        2,
-        term,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-    );
+    node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let response = node.runtime.run_until(read);
     assert!(matches!(response, Some(Err(ReadError::Fatal(_)))), "{response:?}");
     drop(in_flight);
@@ -121,7 +117,7 @@ pub(super) fn lag_until(node: &Node, is_done: impl Fn() -> bool) {
             node.deliver(
                 peer,
                 term,
-                Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, log_time: None },
             );
         }
         let result = match sent {

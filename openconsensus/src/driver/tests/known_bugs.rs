@@ -17,7 +17,7 @@ impl Node {
         self.deliver(
             2,
             term,
-            Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+            Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
         );
     }
 
@@ -344,10 +344,8 @@ fn no_log_writes_after_shutdown() {
     let term = node.metrics().term;
     node.runtime.run_until(node.raft.shutdown()).expect("all tasks have ended");
     let calls = node.log.calls();
-    let message = node.message(
-        term + 5,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-    );
+    let message = node
+        .message(term + 5, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let received = node.runtime.run_until(node.raft.receive(2, vec![message])).expect("the call completes");
     assert_eq!(received, Err(Fatal::Stopped));
     node.runtime.advance(Duration::from_secs(60));
@@ -368,10 +366,8 @@ fn write_racing_with_higher_term_keeps_its_term() {
     // Both are queued before the worker runs.
     let mut write: PendingWrite<'_> = Box::pin(node.raft.write(7));
     assert!(write.as_mut().now_or_never().is_none());
-    let message = node.message(
-        term + 1,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-    );
+    let message = node
+        .message(term + 1, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let received = node.raft.receive(2, vec![message]).now_or_never().expect("the backlog has capacity");
     assert_eq!(received, Ok(()));
     node.runtime.run();
@@ -522,7 +518,7 @@ fn unacknowledged_snapshot_transfer_is_restarted() {
                     round: latest_round(),
                     promise_ms: 0,
                     election_timeout_ms: 0,
-                    wall: None,
+                    log_time: None,
                 },
             );
             node.deliver(3, term, conflict.clone());

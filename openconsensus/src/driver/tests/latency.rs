@@ -101,7 +101,7 @@ fn read_latency_includes_confirmation() {
         node.deliver(
             2,
             term,
-            Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+            Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, log_time: None },
         );
     }
     assert!(reads.into_iter().all(|read| node.runtime.run_until(read).unwrap().is_ok()));

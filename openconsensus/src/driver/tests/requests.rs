@@ -317,11 +317,7 @@ fn non_member_responds_on_inbound_route() {
         state.entries.insert(1, Entry::new(LogId::new(1, 1), Payload::Membership(founded)));
     });
     let node = Node::start_with(Config::default(), &log, &FakeStateMachine::default());
-    node.deliver(
-        2,
-        2,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-    );
+    node.deliver(2, 2, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     // The heartbeat response and a health report, in one batch.
     assert_eq!(node.network.with(|state| (state.sent.len(), state.without_address.clone())), (2, vec![2]));
 }
@@ -337,7 +333,7 @@ fn orphaned_write_is_unknown_only_after_timeout() {
     node.deliver(
         2,
         metrics.term + 1,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
     );
     assert_eq!(node.raft.metrics().latest().role, RoleName::Follower);
     node.runtime.advance(Duration::from_millis(999));

@@ -12,11 +12,7 @@ fn session_without_forwarding_returns_not_leader() {
     let node = Node::leader_of_three(Config { forward_writes: false, ..Config::default() });
     let session = node.raft.session();
     let term = node.metrics().term + 1;
-    node.deliver(
-        2,
-        term,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-    );
+    node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let result = node.runtime.run_until(Box::pin(session.write(&5)).as_mut());
     assert!(matches!(result, Some(Err(WriteError::NotLeader { leader: Some(_) }))), "{result:?}");
 }

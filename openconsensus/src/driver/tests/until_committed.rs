@@ -30,7 +30,7 @@ fn write_returns_before_the_leaders_fsync_and_a_read_waits_for_it() {
         node.deliver(
             2,
             next.term,
-            Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+            Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, log_time: None },
         );
     }
     assert_eq!(node.runtime.run_until(&mut read), None);
@@ -62,7 +62,7 @@ fn forwarded_write_returns_only_if_its_own_entry_commits() {
         let node = Node::leader_of_three(Config::default());
         let prev = node.metrics().last;
         let first = LogId::new(5, prev.index + 1);
-        node.deliver(2, 5, Body::Heartbeat { round: 1, commit: prev, matched: prev, forfeited_ms: 0 });
+        node.deliver(2, 5, Body::Heartbeat { round: 1, commit: prev, matched: prev, epoch: 0 });
         let mut write = Box::pin(node.raft.write_until_committed(7));
         assert_eq!(node.runtime.run_until(&mut write), None);
         let number =

@@ -1,40 +1,26 @@
-//! The clock with which a leader timestamps its entries, and how far that may jump.
+//! The clock with which a leader timestamps its entries.
 //!
-//! A jump of log time shortens every lease that was granted before it. But without jumps, log time would count no downtime, and would never
-//! recover from slow clocks. So it jumps only to a time that a majority's wall clocks have reached. Votes and heartbeat responses carry those.
+//! A jump of log time shortens every lease that was granted before it. So while a node runs, only its monotonic clock moves its *estimate*
+//! of log time. The leader corrects its followers' estimates, and a new leader continues from that of a voter.
 //!
-//! A new leader knows only the clocks of its voters. If one of them is slow, log time may start behind the majority's, and a later jump would
-//! shorten the leases granted meanwhile. So the leader *forfeits* whatever a majority might be ahead, and all nodes subtract that from their
-//! clocks from then on. It lowers that amount once it has heard more clocks.
+//! Downtime must count too, and only wall clocks can measure it. So each node stores the offset between its wall clock and its estimate, and
+//! computes the estimate from that after a restart. Its clock may have been set meanwhile, so a new leader without a corrected estimate counts
+//! only the downtime that its whole quorum confirms. Time that is lost in this way is never made up.
 //!
-//! For example, all nodes have been down for 100 s, and node 1 wins with the vote of node 2, whose clock is slow. Log time continues from
-//! the last entry, and 100 s are forfeited. If node 3 agrees with node 1, that stays, unless no command has been appended yet. If it agrees with node 2, the clock of node 1 was
-//! fast, and nothing remains forfeited. The forfeit is stored, because after a restart a lag and downtime would look the same.
+//! After a loss, an offset from before it is ahead, although its clock is right. For example, all nodes are down for 100 s, and nodes 1 and 2
+//! restart with one slow clock, so those 100 s are lost. Node 3 stays down, and its offset must not confirm them later. So a leader that
+//! loses time begins an *epoch*, which is named after its term, and estimates confirm each other only within an epoch.
 //!
-//! - If a new leader's clock is earlier than the last entry, the leader continues from that entry's timestamp at normal speed. Waiting for
-//!   the clock would keep every lock from expiring. Entries that were overwritten do not count.
-//! - A majority decides whether a step is real, because one node cannot tell a correction from a fault. No command is stamped while a known
-//!   jump is due, because the jump would shorten its lease.
-//! - Skew is measured against new entries: those that were uncommitted when their own leader sent them. Entries from a catch-up would make
-//!   an idle period look like skew.
-//! - A split-off group does not know what its parent has forfeited, and its first leader has no votes. So it starts with a forfeit that allows
-//!   no jump, which a leader then lowers to the lag that it finds.
-//! - A sole voter has no second clock. If it followed its own clock at once, a wrong step would expire everything. If it ignored its clock
-//!   at a start, downtime would not count. So it keeps its log time after a correction, and log time jumps at its next start.
+//! - A node's epoch is that of its last entry. It drops its estimate if it gets entries from a leader of another or an unknown epoch.
+//! - A node keeps an estimate that is slightly ahead of the one that it is told, because that has aged on its way. Otherwise each election
+//!   would lose a little time.
+//! - Log time never waits for a slow clock. After a founder whose clock was a year ahead, nothing would expire for a year.
 
 use std::time::{Duration, Instant};
 
-use crate::engine::{Engine, Fingerprint, Fingerprinted};
+use crate::engine::Engine;
 use crate::message::VoterClock;
 use crate::types::{HardState, LogTime, Membership, Term, TypeConfig};
-
-/// How far a wall clock may be ahead of log time. It covers the drift of hours, and the steps of routine synchronization.
-const AHEAD_MAX: Duration = Duration::from_millis(500);
-
-/// The monotonic clocks of two nodes are assumed to drift apart by at most one part in this many.
-const DRIFT_PARTS: u32 = 1000;
-
-const UNBOUNDED: LogTime = LogTime::from_millis(u64::MAX);
 
 /// A time that advances with the monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -49,68 +35,48 @@ impl Reading {
     }
 }
 
-/// A peer's wall clock, which it read at some time between a request and the arrival of its response.
-#[derive(Clone, Copy, Debug)]
-struct PeerClock {
-    /// The heartbeat round, or 0.
-    round: u64,
-    wall: Option<LogTime>,
-    requested: Option<Instant>,
-    received: Instant,
-}
-
-/// A node's wall clock, those of its peers, and what it knows of log time.
+/// What a node knows of log time.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct LogClock<C: TypeConfig> {
     /// When the engine was last called.
     now: Instant,
     /// `None` until the driver supplies it.
     wall: Option<Reading>,
-    /// The log time of this node's latest leadership or, if that is more recent, the timestamp of the last entry and when it arrived. It
-    /// never overtakes the clock of the leader that appended the last entry.
+    /// The timestamp of the last entry and when it arrived, or the log time of this node's later leadership. It is never ahead of log time.
     log: Reading,
-    /// The best known reading of the log time of a term's leader. Unlike `log`, it ignores entries that were old on arrival.
-    sample: Option<(Term, Reading)>,
-    /// See [`HardState::clock_epoch`](crate::HardState::clock_epoch).
-    forfeited_ms: u64,
-    /// The wall clock when it was last compared with the peers', while it is ahead of log time.
-    compared: Option<Reading>,
-    /// Since the start of this node's latest campaign or bootstrap.
-    peers: Vec<(C::NodeId, PeerClock)>,
-    /// The latest log time and the highest forfeit that the votes of that campaign have carried.
-    voted: (Option<Reading>, u64),
-    /// A leader appends no command until a quorum has responded to this heartbeat round, unless it is 0.
-    awaited_round: u64,
-    /// The first heartbeat round that carries the forfeit which this leader has lowered.
-    pub(in crate::engine) forfeit_round: u64,
-    /// The forfeit before this leader raised it at its election, until it appends a command.
-    revocable_ms: Option<u64>,
-    /// The wall clock has stepped ahead while this node was the sole voter.
-    pub(in crate::engine) is_unconfirmed: bool,
-}
-
-// Timestamps affect no decision without a wall clock, which no model supplies.
-impl<C: TypeConfig> Fingerprinted<C> for LogClock<C> {
-    fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
-        to.value(self.awaited_round);
-    }
+    estimate: Option<Reading>,
+    epoch: Term,
+    /// The latest term whose entries do not outdate `estimate`, or 0 while the log is empty.
+    valid_in: Term,
+    /// The latest term in which this node has led or the leader has corrected `estimate`, or 0 if there is none since the start.
+    corrected_in: Term,
+    /// The term of the last entry when this node last responded to a heartbeat.
+    asked_in: Term,
+    /// [`HardState::clock_offset_ms`] and [`HardState::clock_epoch`].
+    stored: (i64, Term),
+    /// The clocks of the voters in this node's campaign, or of the nodes that it bootstraps, and when they arrived.
+    peers: Vec<(C::NodeId, VoterClock, Instant)>,
 }
 
 impl<C: TypeConfig> LogClock<C> {
-    pub(in crate::engine) fn new(now: Instant, log_time: LogTime, forfeited_ms: u64) -> Self {
+    /// Starts from a log whose last entry has `last_term` and `time`.
+    pub(in crate::engine) fn new(
+        now: Instant,
+        last_term: Term,
+        time: LogTime,
+        stored: &HardState<C>,
+    ) -> Self {
         Self {
             now,
             wall: None,
-            log: Reading { time: log_time, at: now },
-            sample: None,
-            forfeited_ms,
-            compared: None,
+            log: Reading { time, at: now },
+            estimate: None,
+            epoch: stored.clock_epoch,
+            valid_in: last_term,
+            corrected_in: 0,
+            asked_in: 0,
+            stored: (stored.clock_offset_ms, stored.clock_epoch),
             peers: Vec::new(),
-            voted: (None, 0),
-            awaited_round: 0,
-            forfeit_round: 0,
-            revocable_ms: None,
-            is_unconfirmed: false,
         }
     }
 
@@ -128,258 +94,173 @@ impl<C: TypeConfig> LogClock<C> {
         self.wall.map(|wall| wall.time_at(self.now))
     }
 
-    pub(in crate::engine) fn forfeited_ms(&self) -> u64 {
-        self.forfeited_ms
+    fn estimate(&self) -> Option<LogTime> {
+        self.estimate.map(|estimate| estimate.time_at(self.now))
     }
 
-    /// Returns whether that is a change.
-    pub(in crate::engine) fn set_forfeited_ms(&mut self, ms: u64) -> bool {
-        std::mem::replace(&mut self.forfeited_ms, ms) != ms
+    fn reading(&self, time: LogTime) -> Reading {
+        Reading { time, at: self.now }
     }
 
-    /// Records the wall clock. Returns whether it has moved ahead of log time since it was last compared with the peers'.
-    #[inline]
-    pub(in crate::engine) fn set_wall(&mut self, time: LogTime) -> bool {
-        self.wall = Some(Reading { time, at: self.now });
-        let log_time = self.time();
-        if time <= log_time + AHEAD_MAX / 2 {
-            self.compared = None;
-            return false;
-        }
-        let expected = self.compared.map(|compared| compared.time_at(self.now));
-        let is_new = expected.is_none_or(|expected| expected + AHEAD_MAX < time);
-        let has_moved = is_new && log_time + AHEAD_MAX < self.without_forfeit(time);
-        if has_moved || expected.is_some_and(|expected| time < expected) {
-            self.compared = self.wall;
-        }
-        has_moved
+    pub(in crate::engine) fn epoch(&self) -> Term {
+        self.epoch
     }
 
-    /// By how much the wall clock is ahead of log time, if that is too much.
-    pub(in crate::engine) fn excess(&self) -> Option<Duration> {
-        Some(self.without_forfeit(self.wall()?).since(self.time())).filter(|excess| AHEAD_MAX < *excess)
+    pub(in crate::engine) fn stored(&self) -> (i64, Term) {
+        self.stored
     }
 
-    /// Records that the log now ends with another leader's entry of this time. That may be earlier than the entries it has replaced.
-    #[inline]
-    pub(in crate::engine) fn follow(&mut self, time: LogTime) {
-        self.log = Reading { time, at: self.now };
-    }
-
-    /// Records that the entry which has just arrived was still uncommitted when its own leader sent it, and so is probably new.
-    #[inline]
-    pub(in crate::engine) fn sample(&mut self, term: Term) {
-        let is_delayed = self.sample.is_some_and(|(sampled, best)| {
-            let elapsed = self.now.saturating_duration_since(best.at);
-            sampled == term && self.log.time < best.time + elapsed.saturating_sub(elapsed / DRIFT_PARTS)
-        });
-        if !is_delayed {
-            self.sample = Some((term, self.log));
+    /// Records the wall clock. Only its first reading affects the estimate.
+    pub(in crate::engine) fn set_wall(&mut self, wall: LogTime) {
+        let is_first = self.wall.replace(self.reading(wall)).is_none();
+        if is_first && 0 < self.valid_in && self.corrected_in == 0 {
+            let last = self.time();
+            let estimate = match self.stored.0 {
+                // A split-off group knows no offset, but the usual one is harmless if it leads to the time of the split.
+                HardState::<C>::UNKNOWN_OFFSET_MS if wall.is_near(last) => wall,
+                offset_ms => LogTime::from_millis(wall.as_millis().saturating_sub_signed(offset_ms)),
+            };
+            // One that is earlier than the log comes from a wrong clock.
+            self.estimate = (last <= estimate + 2 * LogTime::TOLERANCE).then(|| self.reading(estimate));
         }
     }
 
-    /// The log time of the leader of `term`, if this node knows it. That of another term may be one that no committed entry has.
-    pub(in crate::engine) fn time_of(&self, term: Term) -> Option<LogTime> {
-        self.sample.filter(|(sampled, _)| *sampled == term).map(|(_, reading)| reading.time_at(self.now))
+    /// Updates the offset and epoch that the node must store. Returns whether they have changed.
+    pub(in crate::engine) fn update_stored(&mut self) -> bool {
+        let Some(wall) = self.wall().filter(|_| 0 < self.valid_in) else { return false };
+        let offset_ms = self.estimate().map_or(HardState::<C>::UNKNOWN_OFFSET_MS, |time| wall.minus_ms(time));
+        let has_moved = LogTime::TOLERANCE < Duration::from_millis(offset_ms.abs_diff(self.stored.0));
+        // The usual offset keeps the hard state short.
+        let is_zero = Duration::from_millis(offset_ms.unsigned_abs()) <= LogTime::TOLERANCE;
+        let has_changed = has_moved || self.epoch != self.stored.1;
+        if has_changed {
+            self.stored = (if is_zero { 0 } else { offset_ms }, self.epoch);
+        }
+        has_changed
     }
 
-    /// The clocks for a candidate whose log ends in `last_term`.
+    /// Records the epoch in a heartbeat of the leader of `term`.
+    #[inline]
+    pub(in crate::engine) fn on_heartbeat(&mut self, term: Term, epoch: Term) {
+        if self.estimate.is_some() && self.epoch == epoch {
+            self.valid_in = term;
+        }
+    }
+
+    /// Records that the leader of `term` has sent the last entry, whose timestamp is `time`. That may be earlier than those of the entries
+    /// that it has replaced. Returns whether the estimate has changed.
+    #[inline]
+    pub(in crate::engine) fn follow(&mut self, term: Term, time: LogTime) -> bool {
+        self.log = self.reading(time);
+        if self.valid_in != term {
+            (self.valid_in, self.corrected_in, self.estimate) = (term, 0, None);
+            return true;
+        }
+        let has_advanced = self.estimate().is_some_and(|estimate| estimate + LogTime::TOLERANCE < time);
+        if has_advanced {
+            self.estimate = Some(self.log);
+        }
+        has_advanced
+    }
+
+    /// The estimate, if this node has led in `term`, or its leader has corrected it.
+    pub(in crate::engine) fn time_in(&self, term: Term) -> Option<LogTime> {
+        self.estimate().filter(|_| 0 < term && self.corrected_in == term)
+    }
+
+    /// The estimate for the response to a heartbeat in `term`. `None` asks for a correction, which may be of no use before the log
+    /// has reached that term.
+    pub(in crate::engine) fn for_leader(&mut self, term: Term, last_term: Term) -> Option<LogTime> {
+        self.asked_in = last_term;
+        self.time_in(term)
+    }
+
+    /// Whether this follower has yet to ask the leader of `term` for a correction.
+    pub(in crate::engine) fn must_ask(&self, term: Term) -> bool {
+        self.wall.is_some() && self.corrected_in != term && self.asked_in != term
+    }
+
+    /// Whether this leader must correct a follower's `estimate`, which it has requested `since` then.
+    #[inline]
+    pub(in crate::engine) fn must_correct(&self, estimate: Option<LogTime>, since: Option<Instant>) -> bool {
+        let is_right = |estimate: LogTime| {
+            let age = since.map_or(Duration::MAX, |since| self.now.saturating_duration_since(since));
+            self.time() <= estimate + age + LogTime::TOLERANCE && estimate <= self.time() + LogTime::TOLERANCE
+        };
+        self.wall.is_some() && !estimate.is_some_and(is_right)
+    }
+
+    /// Adopts the log time of the leader of `term`, unless a log that ends in `last_term` may belong to another epoch.
+    pub(in crate::engine) fn correct(&mut self, term: Term, epoch: Term, time: LogTime, last_term: Term) {
+        if last_term == term || self.estimate.is_some() && self.epoch == epoch {
+            self.set_estimate(term, epoch, time);
+        }
+    }
+
+    fn set_estimate(&mut self, term: Term, epoch: Term, time: LogTime) {
+        if !self.estimate().is_some_and(|own| time <= own && own.is_near(time)) {
+            self.estimate = Some(self.reading(time));
+        }
+        (self.epoch, self.valid_in, self.corrected_in) = (epoch, term, term);
+    }
+
+    /// The clock for a candidate whose log ends in `last_term`.
     pub(in crate::engine) fn for_vote(&self, last_term: Term) -> VoterClock {
-        VoterClock { wall: self.wall(), log_time: self.time_of(last_term), forfeited_ms: self.forfeited_ms }
+        VoterClock { estimate: self.estimate(), log_time: self.time_in(last_term), epoch: self.epoch }
     }
 
     pub(in crate::engine) fn forget_peers(&mut self) {
-        self.peers.clear();
-        (self.voted, self.awaited_round, self.forfeit_round) = ((None, 0), 0, 0);
+        self.peers = Vec::new();
     }
 
-    pub(in crate::engine) fn on_vote(&mut self, from: C::NodeId, clock: &VoterClock, campaigned_at: Instant) {
-        self.on_peer_clock(from, 0, clock.wall, Some(campaigned_at));
-        let latest = clock.log_time.max(self.voted.0.map(|it| it.time_at(self.now)));
-        self.voted =
-            (latest.map(|time| Reading { time, at: self.now }), self.voted.1.max(clock.forfeited_ms));
+    pub(in crate::engine) fn on_peer_clock(&mut self, from: C::NodeId, clock: VoterClock) {
+        self.peers.retain(|(id, ..)| *id != from);
+        self.peers.push((from, clock, self.now));
     }
 
-    /// Records the wall clock in a peer's response, unless a later one has overtaken that.
-    pub(in crate::engine) fn on_peer_clock(
-        &mut self,
-        from: C::NodeId,
-        round: u64,
-        wall: Option<LogTime>,
-        requested: Option<Instant>,
-    ) {
-        let clock = PeerClock { round, wall, requested, received: self.now };
-        match self.peers.iter_mut().find(|(id, _)| *id == from) {
-            Some((_, known)) if known.round < round => *known = clock,
-            Some(_) => {}
-            None => {
-                // An idle leader keeps these.
-                self.peers.reserve_exact(1);
-                self.peers.push((from, clock));
-            }
-        }
-    }
-
-    /// Starts the log time of a new cluster, all of whose nodes have sent their clocks. The founder is its only voter at first, and will
-    /// adopt its own clock anyway.
-    pub(in crate::engine) fn bootstrap(&mut self) {
-        let own = self.wall().unwrap_or_default();
-        let peers = self.peers.iter().map(|(_, peer)| peer.earliest(self.now).unwrap_or_default());
+    /// Starts the log time of a new cluster at the median of its nodes' wall clocks, which they have sent as their estimates.
+    pub(in crate::engine) fn bootstrap(&mut self, term: Term) {
+        let (own, now) = (self.wall().unwrap_or_default(), self.now);
+        let peers = self.peers.iter().filter_map(|(_, clock, at)| Some(clock.estimate? + (now - *at)));
         let mut walls = Vec::from_iter(peers.chain([own]));
         walls.sort_unstable();
-        self.follow(self.time().max(own).max(walls[(walls.len() - 1) / 2]));
+        self.estimate = self.wall;
+        let median = own.clamp(walls[(walls.len() - 1) / 2], walls[walls.len() / 2]);
+        self.start_at(term, self.epoch, self.time().max(median));
     }
 
-    /// Starts the log time of `term` on its winner `id`: at the latest log time that a voter knows, or at the time that a quorum's clocks
-    /// have reached. Returns whether the forfeit has changed.
-    ///
-    /// It never waits for a slow clock to catch up. After a predecessor whose clock was a year ahead, nothing would expire for a year.
+    /// Starts the log time of `term` on its winner `id`, whose log ends in `last_term`.
     pub(in crate::engine) fn lead(
         &mut self,
         id: C::NodeId,
         term: Term,
         last_term: Term,
         membership: &Membership<C>,
-    ) -> bool {
-        let before = self.forfeited_ms;
-        self.forfeited_ms = before.max(self.voted.1);
-        self.revocable_ms = Some(self.forfeited_ms);
-        let known = self.time_of(last_term).max(self.voted.0.map(|it| it.time_at(self.now)));
-        let (reached, possible) = self.quorum_clock(id, membership, Duration::MAX);
-        self.jump(term, self.time().max(known.unwrap_or_default()).max(self.without_forfeit(reached)));
-        if possible != UNBOUNDED {
-            self.forfeited_ms = self.lag_ms(possible);
-        }
-        self.compared = self.wall;
-        // The voters must know of the forfeit before this leader grants a lease. And if its own clock is ahead, theirs may have been
-        // corrected since they voted.
-        let has_forfeited = before + (AHEAD_MAX.as_millis() as u64) < self.forfeited_ms;
-        self.awaited_round = u64::from(has_forfeited || self.excess().is_some());
-        before != self.forfeited_ms
-    }
-
-    /// Whether the leader must compare log time with the quorum's clocks, after a peer has sent `wall`.
-    #[inline]
-    pub(in crate::engine) fn needs_review(&self, wall: Option<LogTime>) -> bool {
-        0 < self.forfeited_ms
-            || 0 < self.awaited_round
-            || wall.is_some_and(|wall| self.time() + AHEAD_MAX < wall)
-    }
-
-    /// Lowers the forfeit of the leader `id`, and moves its log time to a time that a quorum's clocks have reached. Clocks that it has
-    /// heard more than `age_max` ago count only if it is waiting for them. Returns the size of the jump, if there is one.
-    pub(in crate::engine) fn review(
-        &mut self,
-        id: C::NodeId,
-        term: Term,
-        membership: &Membership<C>,
-        age_max: Duration,
-        has_granted: bool,
-    ) -> Option<Duration> {
-        self.peers.retain(|(id, _)| membership.is_member(*id));
-        let (reached, possible) = self.quorum_clock(id, membership, age_max);
-        if membership.is_quorum(|voter| voter == id || self.peer(voter).is_some_and(|it| self.is_awaited(it)))
-        {
-            self.awaited_round = 0;
-        }
-        // No lease depends on the new forfeit yet, so log time may still go as far as a quorum's clocks have reached.
-        let unforfeited = self.revocable_ms.filter(|ms| !has_granted && *ms < self.forfeited_ms);
-        let late_start = unforfeited.map(|ms| LogTime::from_millis(reached.as_millis().saturating_sub(ms)));
-        let start_jump = late_start.and_then(|time| self.jump_if_ahead(term, time));
-        let lag_ms = self.lag_ms(possible);
-        if lag_ms.saturating_add(AHEAD_MAX.as_millis() as u64) < self.forfeited_ms || lag_ms == 0 {
-            self.forfeited_ms = lag_ms;
-        }
-        self.jump_if_ahead(term, self.without_forfeit(reached)).or(start_jump)
-    }
-
-    fn jump_if_ahead(&mut self, term: Term, time: LogTime) -> Option<Duration> {
-        let jump = Some(time.since(self.time())).filter(|jump| AHEAD_MAX < *jump)?;
-        self.jump(term, time);
-        Some(jump)
-    }
-
-    /// Makes the next reading of the wall clock count as a step, if that is ahead.
-    pub(in crate::engine) fn compare_again(&mut self) {
-        (self.compared, self.is_unconfirmed) = (None, false);
-    }
-
-    pub(in crate::engine) fn await_round(&mut self, round: u64) {
-        self.awaited_round = round;
-    }
-
-    fn jump(&mut self, term: Term, time: LogTime) {
-        self.follow(time);
-        self.sample = Some((term, self.log));
-    }
-
-    /// The time that a quorum's clocks have certainly reached, and the latest that they may have reached.
-    fn quorum_clock(
-        &self,
-        id: C::NodeId,
-        membership: &Membership<C>,
-        age_max: Duration,
-    ) -> (LogTime, LogTime) {
-        // An awaited response counts at any age. Otherwise the wait could end without the jump, which would then shorten new leases.
-        let counts = |it: &&PeerClock| {
-            self.is_awaited(it) || self.now.saturating_duration_since(it.received) <= age_max
+    ) {
+        self.on_peer_clock(id, self.for_vote(last_term));
+        let (now, voters) = (self.now, std::mem::take(&mut self.peers));
+        let corrected = voters.iter().filter_map(|(_, clock, at)| Some(clock.log_time? + (now - *at))).max();
+        let estimate_of = |voter| {
+            let (_, clock, at) = voters.iter().find(|(id, ..)| *id == voter)?;
+            (self.estimate.is_some() && clock.epoch == self.epoch).then_some(clock.estimate? + (now - *at))
         };
-        let time = |voter, bound: fn(&PeerClock, Instant) -> Option<LogTime>| {
-            if voter == id { self.wall() } else { bound(self.peer(voter).filter(counts)?, self.now) }
-        };
-        (
-            membership.quorum_value(|voter| time(voter, PeerClock::earliest).unwrap_or_default()),
-            membership.quorum_value(|voter| time(voter, PeerClock::latest).unwrap_or(UNBOUNDED)),
-        )
+        let confirmed = || membership.quorum_value(|voter| estimate_of(voter).unwrap_or_default());
+        let start = self.time().max(corrected.unwrap_or_else(confirmed));
+        let is_ahead = |(voter, ..): &(_, _, _)| Some(start + LogTime::TOLERANCE) < estimate_of(*voter);
+        let may_lose_time = self.wall.is_some() && (self.estimate.is_none() || voters.iter().any(is_ahead));
+        self.start_at(term, if may_lose_time { term } else { self.epoch }, start);
     }
 
-    fn is_awaited(&self, clock: &PeerClock) -> bool {
-        (1..=clock.round).contains(&self.awaited_round)
-    }
-
-    fn peer(&self, id: C::NodeId) -> Option<&PeerClock> {
-        self.peers.iter().find_map(|(peer, clock)| (*peer == id).then_some(clock))
-    }
-
-    /// By how much log time lags `wall`, or 0 if that is tolerable.
-    fn lag_ms(&self, wall: LogTime) -> u64 {
-        Some(wall.since(self.time())).filter(|lag| AHEAD_MAX < *lag).map_or(0, |lag| lag.as_millis() as u64)
-    }
-
-    fn without_forfeit(&self, wall: LogTime) -> LogTime {
-        LogTime::from_millis(wall.as_millis().saturating_sub(self.forfeited_ms))
-    }
-}
-
-impl PeerClock {
-    fn earliest(&self, now: Instant) -> Option<LogTime> {
-        Some(Reading { time: self.wall?, at: self.received }.time_at(now))
-    }
-
-    fn latest(&self, now: Instant) -> Option<LogTime> {
-        Some(Reading { time: self.wall?, at: self.requested? }.time_at(now))
+    /// Makes this node the source of log time in `term`, from about `time`.
+    pub(in crate::engine) fn start_at(&mut self, term: Term, epoch: Term, time: LogTime) {
+        self.set_estimate(term, epoch, time);
+        self.log = self.estimate.unwrap_or(self.log);
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// The current log time, if this node has led in the term of its last entry, or has received an entry of that term while it was new.
+    /// The current log time, if this node has led, or a leader has corrected its estimate.
     pub(crate) fn log_time(&self, now: Instant) -> Option<LogTime> {
-        let (term, reading) = self.clock.sample?;
-        (term == self.log().last().term).then(|| reading.time_at(now))
-    }
-
-    /// Whether this leader must append no command, because log time may be about to jump, or the voters may not know of a forfeit.
-    #[inline]
-    pub(in crate::engine) fn holds_for_clock(&self) -> bool {
-        0 < self.clock.awaited_round && self.as_leader().is_some()
-    }
-
-    /// Whether this leader needs heartbeats to find or announce the forfeit. A quiesced group would keep one that is too high, and
-    /// its next downtime would not count.
-    #[inline]
-    pub(in crate::engine) fn has_unsettled_forfeit(&self) -> bool {
-        let LogClock { forfeited_ms, forfeit_round, wall, .. } = self.clock;
-        let is_unknown = forfeited_ms == HardState::<C>::UNKNOWN_FORFEIT_MS && wall.is_some();
-        self.as_leader().is_some_and(|leader| is_unknown || leader.round < forfeit_round)
+        self.clock.estimate.filter(|_| 0 < self.clock.corrected_in).map(|estimate| estimate.time_at(now))
     }
 }

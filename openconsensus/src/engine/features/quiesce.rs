@@ -150,11 +150,13 @@ impl<C: TypeConfig> NodeView<'_, C> {
         // Only heartbeats renew a lease.
         let has_leases = self.config.lease_clock_drift_ppm_max.is_some();
         match (self.role, input) {
-            (Role::Leader(_), Input::Write { .. }) => true,
+            (Role::Leader(_), Input::Write { .. } | Input::RequestTimestamp) => true,
             (Role::Leader(_) | Role::Follower(Some(_)), Input::Read { .. }) => true,
+            (Role::Follower(Some(_)), Input::RequestTimestamp) => true,
             (Role::Leader(_) | Role::Follower(Some(_)), Input::ReadByLease { .. }) => !has_leases,
             (Role::Leader(_), Input::Receive { message, .. }) => match message.body {
                 Body::ReadRequest { by_lease, .. } => message.term == self.term && !(by_lease && has_leases),
+                Body::TimestampRequest => message.term == self.term,
                 _ => false,
             },
             (Role::Follower(Some(contact)), Input::Receive { from, message }) => {

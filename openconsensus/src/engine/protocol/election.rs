@@ -433,7 +433,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         if let Some(clock) = clock {
-            self.clock.on_vote(from, clock, campaign.started_at);
+            self.clock.on_peer_clock(from, *clock);
         }
         if granted {
             campaign.granted.insert(from);

@@ -63,7 +63,9 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn fail_input(&mut self, input: Input<C>) {
         let leader = None;
         let (request, reply) = match input {
-            Input::Write { request, .. } => (request, Reply::NotLeader { leader }),
+            Input::Write { request, .. } | Input::AdvanceLogTime { request, .. } => {
+                (request, Reply::NotLeader { leader })
+            }
             Input::Read { request } | Input::ReadByLease { request } => {
                 (request, Reply::ReadFailed { leader })
             }
@@ -88,6 +90,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::InstallSnapshot { request, .. } => (request, self.install_rejection()),
             Input::Timeout
             | Input::TimeOfDay { .. }
+            | Input::RequestTimestamp
             | Input::LeaderHostHeartbeat { .. }
             | Input::HostSilent { .. }
             | Input::HostDown { .. }

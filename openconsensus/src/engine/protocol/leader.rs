@@ -66,6 +66,8 @@ pub(in crate::engine) struct Leader<C: TypeConfig> {
     pub(super) peers_membership: LogId,
     /// The heartbeat round at the latest wake-up. Quiesce requests up to this round are void.
     pub(in crate::engine) woken_in: u64,
+    /// When it last appended an entry for a reader of log time.
+    pub(super) stamped_at: Option<Instant>,
     pub(in crate::engine) checkpoint: Option<Checkpoint>,
     pub(in crate::engine) deferred_changes: Vec<DeferredChange<C>>,
 }
@@ -75,7 +77,9 @@ fingerprint! { Leader<C> {
     past: since;
     part: peers, rounds;
     parts: reads, transfer, checkpoint, deferred_changes;
-    by_node: rejected_transfers, forwarded_seen
+    by_node: rejected_transfers, forwarded_seen;
+    // No model reads log time.
+    nothing: stamped_at
 } }
 
 /// The origin of a request to the leader, which determines where the response goes.
@@ -157,8 +161,8 @@ impl<C: TypeConfig> Context<'_, C> {
         self.log.0.commit_to(index);
     }
 
-    pub(super) fn forfeited_ms(&self) -> u64 {
-        self.clock.forfeited_ms()
+    pub(super) fn clock_epoch(&self) -> Term {
+        self.clock.epoch()
     }
 
     pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
@@ -203,6 +207,7 @@ impl<C: TypeConfig> Leader<C> {
             forwarded_seen: BTreeMap::new(),
             peers_membership: LogId::ZERO,
             woken_in: 0,
+            stamped_at: None,
             checkpoint: None,
             deferred_changes: Vec::new(),
         }
@@ -289,9 +294,10 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.elections_won += 1;
         self.end_contradiction();
         let term_start = self.log.last().index + 1;
-        self.start_log_time();
+        self.clock.lead(self.id, self.term, self.log.last().term, self.log.membership());
         let inherited = self.inherit();
         self.role = Role::Leader(Box::new(Leader::new(term_start, now, inherited)));
+        self.store_clock();
         let is_stand_in = self.pause_yields_at.take().is_some() && predecessor.is_none();
         self.policy.on_elected(now, predecessor, is_stand_in);
         self.inherit_needed_entries(now);

@@ -394,7 +394,7 @@ impl<C: TypeConfig> Leader<C> {
             let (round, commit) = (self.round, cx.commit());
             cx.send(
                 predecessor,
-                Body::Heartbeat { round, commit, matched: LogId::ZERO, forfeited_ms: cx.forfeited_ms() },
+                Body::Heartbeat { round, commit, matched: LogId::ZERO, epoch: cx.clock_epoch() },
             );
         }
     }

@@ -102,8 +102,8 @@ impl<C: TypeConfig> Engine<C> {
     fn on_body(&mut self, now: Instant, from: C::NodeId, term: Term, body: Body<C>) {
         match body {
             Body::Append { prev, entries, commit } => self.on_append(now, from, prev, entries, commit),
-            Body::Heartbeat { round, commit, matched, forfeited_ms } => {
-                self.adopt_forfeit(forfeited_ms);
+            Body::Heartbeat { round, commit, matched, epoch } => {
+                self.clock.on_heartbeat(term, epoch);
                 self.on_heartbeat(now, from, round, commit, matched);
             }
             Body::Commit { commit } => self.on_commit(now, from, commit),
@@ -112,10 +112,10 @@ impl<C: TypeConfig> Engine<C> {
                     leader.on_append_response(&mut cx, now, from, result);
                 }
             }
-            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms, wall } => {
+            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms, log_time } => {
                 if let Some((leader, cx)) = self.leading() {
                     leader.on_heartbeat_response(&cx, from, round, promise_ms, election_timeout_ms);
-                    self.on_voter_clock(from, round, wall);
+                    self.check_estimate(from, round, log_time);
                 } else {
                     self.on_late_heartbeat_response(now);
                 }
@@ -184,6 +184,8 @@ impl<C: TypeConfig> Engine<C> {
             Body::NeededEntries { after } => self.on_needed_entries(now, from, after),
             Body::SpeedRequest { needs_fixed_time } => self.on_speed_request(now, from, needs_fixed_time),
             Body::Speed(speed) => self.policy.on_speed(from, speed),
+            Body::LogTime { epoch, time } => self.on_log_time(epoch, time),
+            Body::TimestampRequest => self.request_timestamp(now, false),
             Body::RemovalQuery => self.notify_if_removed(from, None),
             Body::Removed { campaign, membership } => self.on_removed(now, from, campaign, membership),
             Body::AdditionDiscarded { last } => self.on_discarded(last),

@@ -22,7 +22,6 @@ impl<C: TypeConfig> Engine<C> {
             || self.awaits_next_leader()
             || self.is_waking()
             || self.awaits_full_leader()
-            || self.holds_for_clock()
         {
             return Some(WriteHold::Transfer);
         }
@@ -87,7 +86,7 @@ impl<C: TypeConfig> Engine<C> {
             };
         }
         let is_forwarded = matches!(requester, Requester::Peer { .. });
-        let hold = if is_forwarded && self.is_draining() && !self.is_witness() && !self.holds_for_clock() {
+        let hold = if is_forwarded && self.is_draining() && !self.is_witness() {
             self.log_hold()
         } else {
             self.hold()

@@ -110,9 +110,8 @@ pub const SERIES: &[Series] = &[
     gauge(
         "openconsensus_clock_skew_seconds",
         &[],
-        "The wall clock minus log time; NaN until the node leads or receives a new entry",
+        "The wall clock minus log time; NaN until the node leads or a leader has told it the time",
     ),
-    gauge("openconsensus_forfeited_seconds", &[], "The lag of log time that no leader will make up for"),
     gauge("openconsensus_peer_active", &["peer"], "1 while a peer responds to this leader, else 0"),
     gauge(
         "openconsensus_peer_progress",

@@ -167,15 +167,15 @@ fn header() -> Header {
 
 /// A heartbeat whose term is `number`.
 fn batch(lane: u64, number: u64, preceding: u64) -> Request {
-    let body =
-        Body::<U64>::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+    let body = Body::<U64>::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
     let data = vec![Message::new(number, body)].to_bytes::<Codec>().unwrap().into();
     Request::Messages(Position { lane, number, preceding }, Piece { offset: 0, is_last: true, data })
 }
 
 /// The reply to a [`batch`], in term 7.
 fn reply() -> Bytes {
-    let body = Body::<U64>::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None };
+    let body =
+        Body::<U64>::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, log_time: None };
     vec![Message::new(7, body)].to_bytes::<Codec>().unwrap().into()
 }
 

@@ -97,7 +97,7 @@ impl Fixture {
 }
 
 fn heartbeat(round: u64) -> Message<U64> {
-    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
+    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 })
 }
 
 fn append(prev: u64) -> Message<U64> {

@@ -37,15 +37,12 @@ pub(super) fn files_unreadable(error: &io::Error) -> Fault {
     }
 }
 
-/// `None` unless the wall clock is ahead of the log time. A clock that is earlier does not affect it.
+/// `None` unless log time lags the wall clock. Log time that is ahead cannot be corrected.
 pub(super) fn clock_ahead(skew_ms: i64) -> Option<Fault> {
     (0 < skew_ms && SKEW_MS_MAX < skew_ms.unsigned_abs()).then(|| Fault {
         name: "clock_ahead".into(),
-        cause: format!(
-            "its clock is {} log time, which jumps and ends leases early if a majority's clocks get ahead",
-            describe_offset(skew_ms)
-        ),
-        remedy: "correct its clock, or if that is right, those of the others".into(),
+        cause: format!("its clock is {} log time; durations are right, but timestamps differ", describe_offset(skew_ms)),
+        remedy: "correct its clock. If all clocks are right, `advance-time` ends the lag, and leases that much sooner".into(),
     })
 }
 

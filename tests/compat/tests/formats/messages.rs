@@ -50,7 +50,8 @@ fn bodies() -> Vec<Body<Kv>> {
     ]
     .map(|result| Body::AppendResponse { result });
     let (wall, deployment) = (Some(LogTime::from_millis(1 << 40)), DeploymentId::new(1 << 99));
-    let clock = Some(Box::new(VoterClock { wall, log_time: Some(LogTime::from_millis(3)), forfeited_ms: 4 }));
+    let clock =
+        Some(Box::new(VoterClock { estimate: wall, log_time: Some(LogTime::from_millis(3)), epoch: 4 }));
     let who = NodeIdentity {
         store: StoreId::new(1 << 80),
         cluster: ClusterId::new(5),
@@ -69,8 +70,8 @@ fn bodies() -> Vec<Body<Kv>> {
     let others = [
         Body::Append { prev: LogId::ZERO, entries: entries(), commit: 4 },
         Body::Append { prev: LogId::ZERO, entries: Entries::empty(), commit: 0 },
-        Body::Heartbeat { round: 4, commit: last, matched: LogId::new(2, 1), forfeited_ms: 600 },
-        Body::HeartbeatResponse { round: 4, promise_ms: 300, election_timeout_ms: 150, wall },
+        Body::Heartbeat { round: 4, commit: last, matched: LogId::new(2, 1), epoch: 600 },
+        Body::HeartbeatResponse { round: 4, promise_ms: 300, election_timeout_ms: 150, log_time: wall },
         Body::Commit { commit: last },
         Body::ReadRequest { read: 5, by_lease: true },
         Body::ReadResponse { read: 5, index: 9 },

@@ -84,6 +84,8 @@ impl Durable<'_> {
             | Body::LeadershipClaim { .. }
             | Body::Health(_)
             | Body::NeededEntries { .. }
+            | Body::LogTime { .. }
+            | Body::TimestampRequest
             | Body::SpeedRequest { .. }
             | Body::Speed(_)
             | Body::Host(_)

@@ -44,13 +44,13 @@ fn body(kind: &str, words: &mut Words<'_>) -> Result<Body<Test>> {
         "Heartbeat" => {
             words.expect("round")?;
             let round = words.number("a round")?;
-            Body::Heartbeat { round, commit: named(words, "commit")?, matched: LogId::ZERO, forfeited_ms: 0 }
+            Body::Heartbeat { round, commit: named(words, "commit")?, matched: LogId::ZERO, epoch: 0 }
         }
         "HeartbeatResponse" => {
             words.expect("round")?;
             let round = words.number("a round")?;
             let promise_ms = if words.take("promises") { words.number("milliseconds")? } else { 0 };
-            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0, wall: None }
+            Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0, log_time: None }
         }
         "Commit" => Body::Commit { commit: named(words, "commit")? },
         "TimeoutNow" => Body::TimeoutNow,

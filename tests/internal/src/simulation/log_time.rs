@@ -1,20 +1,21 @@
 //! Runs in which wall clocks are set, and the oracles of log time.
 //!
 //! An entry's *offset* is its timestamp minus the simulated time at which it was appended. A lease ends early by as much as the offset
-//! grows after its grant. The clocks count as right whenever they agree, so one run can contain many corrections.
+//! grows after its grant. It may grow only under a leader whose whole quorum is *misled*: each of its nodes has restarted with a clock that
+//! was set before the node could store that, and has not been told the time since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::engine::Input;
 use openconsensus::wire::Body;
-use openconsensus::{AppliedState, LogId, LogTime, Membership, Message, Payload};
+use openconsensus::{AppliedState, LogId, LogTime, Message, Term};
 
 use super::agenda::Due;
 use super::event::EventKind;
 use super::features::Feature;
 use super::plan::{Plan, one_of};
 use super::planner::Planner;
-use super::run::{advance, converge};
+use super::run::{advance, converge, restart_all};
 use super::world::World;
 use crate::engines::Test;
 
@@ -23,62 +24,32 @@ const START_MS: i64 = 1_800_000_000_000;
 const HOUR_MS: i64 = 3_600_000;
 /// Timestamps and readings of the wall clock are rounded down to milliseconds.
 const ROUNDING_MS: i64 = 2;
-/// The most by which a change of leader may shorten a lease.
+/// The most by which changes of leader may shorten a lease.
 const CUT_MAX_MS: i64 = 500 + ROUNDING_MS;
 
 /// The wall clocks of all nodes, and what the oracles know of the timestamps.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct WallClocks {
     /// By how much each node's clock is set, by node id minus one.
     offsets_ms: Vec<i64>,
-    /// The most by which each has ever been ahead.
-    highest_ms: Vec<i64>,
-    /// The highest offset that the clocks of a leader's quorum have all reached.
-    reached_ms: i64,
-    /// How often a clock has been set.
-    steps: u64,
-    /// The node whose clock was set last, if that has stepped forward, and when.
-    latest_step: (Option<u64>, u64),
-    /// Each node, with the peers that have sent it their clocks since then.
-    informed: BTreeSet<(u64, u64)>,
-    appends: BTreeMap<LogId, Append>,
+    /// The nodes that may not have stored the offset of their clocks yet.
+    unsaved: BTreeSet<u64>,
+    /// Those of them whose engines have not read their clocks yet.
+    unread: BTreeSet<u64>,
+    misled: BTreeSet<u64>,
+    /// The terms whose leaders may have had a misled quorum.
+    misled_terms: BTreeSet<Term>,
+    /// When each entry was appended.
+    appends: BTreeMap<LogId, i64>,
     /// The latest committed entry, its timestamp and its offset.
     committed: Option<(LogId, LogTime, i64)>,
-    /// The committed command with the lowest offset since the clocks became right.
-    grant: Option<Grant>,
-}
-
-/// The circumstances in which a leader has appended an entry.
-#[derive(Clone, Copy, Debug)]
-struct Append {
-    at_ms: i64,
-    /// If the clocks were right, the number of steps before that.
-    period: Option<u64>,
-    /// A leader that commits alone or with witnesses cannot tell a correction from a wrong step, and promises nothing after either.
-    has_other_voter: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Grant {
-    entry: LogId,
-    period: u64,
-    offset_ms: i64,
+    /// The committed entry with the lowest offset since log time could last jump, and that offset.
+    grant: Option<(LogId, i64)>,
 }
 
 impl WallClocks {
     pub(super) fn new(nodes: u64) -> Self {
-        let offsets_ms = vec![0; nodes as usize];
-        Self {
-            highest_ms: offsets_ms.clone(),
-            reached_ms: 0,
-            offsets_ms,
-            steps: 0,
-            latest_step: (None, 0),
-            informed: BTreeSet::new(),
-            appends: BTreeMap::new(),
-            committed: None,
-            grant: None,
-        }
+        Self { offsets_ms: vec![0; nodes as usize], ..Self::default() }
     }
 
     fn offset_ms(&self, id: u64) -> i64 {
@@ -88,16 +59,21 @@ impl WallClocks {
     fn are_right(&self) -> bool {
         self.offsets_ms.iter().all(|offset_ms| *offset_ms == self.offsets_ms[0])
     }
+
+    fn tell_time(&mut self, id: u64) {
+        if self.misled.remove(&id) {
+            self.unsaved.insert(id);
+        }
+    }
 }
 
 impl World {
     pub(super) fn set_wall_clock(&mut self, id: u64, offset_ms: i64) {
         let Some(clocks) = &mut self.wall_clocks else { return };
-        let step_ms = offset_ms - std::mem::replace(&mut clocks.offsets_ms[id as usize - 1], offset_ms);
-        clocks.highest_ms[id as usize - 1] = offset_ms.max(clocks.highest_ms[id as usize - 1]);
-        clocks.latest_step = ((CUT_MAX_MS < step_ms).then_some(id), self.now_us);
-        clocks.informed.clear();
-        clocks.steps += 1;
+        if std::mem::replace(&mut clocks.offsets_ms[id as usize - 1], offset_ms) != offset_ms {
+            clocks.unsaved.insert(id);
+            clocks.unread.insert(id);
+        }
         self.used.add_if(Feature::WallClocks, offset_ms != 0);
     }
 
@@ -105,59 +81,56 @@ impl World {
     pub(super) fn inherit_leases(&mut self, split: &AppliedState<Test>) {
         let offset_ms = split.time.as_millis().cast_signed() - self.true_ms();
         if let Some(clocks) = &mut self.wall_clocks {
-            clocks.grant = Some(Grant { entry: split.last_applied, period: 0, offset_ms });
+            clocks.grant = Some((split.last_applied, offset_ms));
         }
     }
 
-    /// Records the delivery of a message that may carry the sender's clock.
-    pub(super) fn note_clock_message(&mut self, from: u64, to: u64, sent_us: u64, message: &Message<Test>) {
-        let has_clock = matches!(
-            message.body,
-            Body::HeartbeatResponse { .. } | Body::VoteResponse { clock: Some(_), .. }
-        );
-        let is_current = self.nodes[&to].engine.as_ref().is_some_and(|engine| engine.term() == message.term);
-        if let Some(clocks) =
-            self.wall_clocks.as_mut().filter(|it| has_clock && is_current && it.latest_step.1 < sent_us)
-        {
-            clocks.informed.insert((to, from));
+    pub(super) fn note_start(&mut self, id: u64) {
+        if let Some(clocks) = self.wall_clocks.as_mut().filter(|clocks| clocks.unsaved.contains(&id)) {
+            clocks.misled.insert(id);
+        }
+        self.read_wall_clock(id);
+    }
+
+    /// Records the delivery of a message that may tell its receiver the time.
+    pub(super) fn note_clock_message(&mut self, to: u64, message: &Message<Test>) {
+        let (Some(clocks), Some(engine)) = (&mut self.wall_clocks, &self.nodes[&to].engine) else { return };
+        let is_current = message.term == engine.term() && message.term == engine.last().term;
+        let is_addressed = message.recipient.store == self.nodes[&to].view.hard_state.store;
+        if matches!(message.body, Body::LogTime { .. }) && is_current && is_addressed {
+            clocks.tell_time(to);
         }
     }
 
     /// Gives the engine its wall clock, before each other input.
     pub(super) fn read_wall_clock(&mut self, id: u64) {
-        let Some(clocks) = &self.wall_clocks else { return };
-        let time = LogTime::from_millis((self.true_ms() + clocks.offset_ms(id)).cast_unsigned());
-        let now = self.clock_of(id);
-        if let Some(node) = self.nodes.get_mut(&id) {
+        let (true_ms, now) = (self.true_ms(), self.clock_of(id));
+        let (Some(clocks), Some(node)) = (&mut self.wall_clocks, self.nodes.get_mut(&id)) else { return };
+        if node.is_alive() {
+            let time = LogTime::from_millis((true_ms + clocks.offset_ms(id)).cast_unsigned());
             node.step(now, Input::TimeOfDay { time });
+            clocks.unread.remove(&id);
         }
     }
 
-    /// Records the entries that node `id` has just appended as the leader.
+    /// Records the entries that node `id` has just appended as the leader, and whether it has stored all that it must.
     pub(super) fn note_appends(&mut self, id: u64) {
-        let at_ms = self.true_ms();
-        let (Some(clocks), Some(engine)) = (&mut self.wall_clocks, &self.nodes[&id].engine) else { return };
+        let (at_ms, node) = (self.true_ms(), &self.nodes[&id]);
+        let (Some(clocks), Some(engine)) = (&mut self.wall_clocks, &node.engine) else { return };
         let last = engine.last();
-        if !self.nodes[&id].leads_in(last.term) {
-            return;
+        if node.leads_in(last.term) {
+            let known =
+                clocks.appends.range(..=last).next_back().filter(|(known, _)| known.term == last.term);
+            let first = known.map_or(last.index, |(known, _)| known.index + 1);
+            if known.is_none() && engine.membership().is_quorum(|voter| clocks.misled.contains(&voter)) {
+                clocks.misled_terms.insert(last.term);
+            }
+            clocks.tell_time(id);
+            clocks.appends.extend((first..=last.index).map(|index| (LogId::new(last.term, index), at_ms)));
         }
-        let has_other_voter = needs_other_full_voter(engine.membership(), id);
-        let is_reached =
-            |ms: &i64| engine.membership().is_quorum(|id| *ms <= clocks.highest_ms[id as usize - 1]);
-        clocks.reached_ms =
-            clocks.highest_ms.iter().copied().filter(is_reached).fold(clocks.reached_ms, i64::max);
-        // The leader can learn of another node's step only from its messages.
-        let has_heard = |voter| voter == id || clocks.informed.contains(&(id, voter));
-        let is_known =
-            clocks.steps == 0 || clocks.latest_step.0 == Some(id) || engine.membership().is_quorum(has_heard);
-        let append = Append {
-            at_ms,
-            period: (clocks.are_right() && is_known).then_some(clocks.steps),
-            has_other_voter,
-        };
-        let known = clocks.appends.range(..=last).next_back().filter(|(known, _)| known.term == last.term);
-        for index in known.map_or(last.index, |(known, _)| known.index + 1)..=last.index {
-            clocks.appends.insert(LogId::new(last.term, index), append);
+        let is_durable = node.writes.is_empty() && self.envs[id as usize].unflushed.is_empty();
+        if is_durable && !engine.has_effects() && !clocks.unread.contains(&id) {
+            clocks.unsaved.remove(&id);
         }
     }
 
@@ -165,32 +138,29 @@ impl World {
     pub(super) fn check_timestamp(&mut self, id: LogId) {
         let Some(clocks) = &mut self.wall_clocks else { return };
         let mut copies = self.nodes.values().filter_map(|node| node.view.at(id.index));
-        let (Some(entry), Some(append)) = (copies.find(|entry| entry.log_id == id), clocks.appends.get(&id))
+        let (Some(entry), Some(at_ms)) = (copies.find(|entry| entry.log_id == id), clocks.appends.get(&id))
         else {
             return;
         };
-        let offset_ms = entry.time.as_millis().cast_signed() - append.at_ms;
-        if let Some((before, time, _)) = clocks.committed.replace((id, entry.time, offset_ms)) {
+        let offset_ms = entry.time.as_millis().cast_signed() - at_ms;
+        let before = clocks.committed.replace((id, entry.time, offset_ms));
+        if let Some((before, time, _)) = before {
             assert!(time <= entry.time, "log time decreases from {before} to {id}");
         }
-        let ahead_ms = offset_ms - clocks.reached_ms;
-        assert!(
-            ahead_ms <= CUT_MAX_MS,
-            "{id} is {ahead_ms} ms ahead of what the clocks of a quorum have ever shown"
-        );
-        let Some(period) = append.period else { return };
-        let grant = clocks.grant.filter(|grant| grant.period == period);
-        if let Some(Grant { entry: granted, offset_ms: granted_offset_ms, .. }) = grant {
+        if clocks
+            .misled_terms
+            .iter()
+            .any(|term| before.is_none_or(|it| it.0.term < *term) && *term <= id.term)
+        {
+            clocks.grant = None;
+        }
+        if let Some((granted, granted_offset_ms)) = clocks.grant {
             let cut_ms = offset_ms - granted_offset_ms;
-            assert!(
-                cut_ms <= CUT_MAX_MS,
-                "{id} cuts a lease from {granted} by {cut_ms} ms, with all clocks right"
-            );
+            assert!(cut_ms <= CUT_MAX_MS, "{id} cuts a lease from {granted} by {cut_ms} ms");
             self.coverage.leases_checked += u64::from(granted.term != id.term);
         }
-        let is_grant = matches!(entry.payload, Payload::Command(_)) && append.has_other_voter;
-        if is_grant && grant.is_none_or(|grant| offset_ms < grant.offset_ms) {
-            clocks.grant = Some(Grant { entry: id, period, offset_ms });
+        if clocks.grant.is_none_or(|(_, granted_offset_ms)| offset_ms < granted_offset_ms) {
+            clocks.grant = Some((id, offset_ms));
         }
     }
 
@@ -221,52 +191,30 @@ impl Planner {
     }
 }
 
-/// On a converged cluster, sets all clocks a year ahead, one after another. Writes must continue after each step. The leader's step must
-/// not move log time, and after the last one log time must be right.
+/// On a converged cluster, sets all clocks a year ahead, one after another, and restarts all nodes. Writes must continue after each step.
+/// Log time must neither jump nor lose the time of the restart.
 pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World) {
     if !plan.has(Feature::WallClocks) {
         return;
     }
-    let first = converge(plan, planner, world);
-    let has_other_voter = needs_other_full_voter(world.nodes[&first].engine().membership(), first);
-    let offset_ms = 365 * 24 * HOUR_MS;
+    converge(plan, planner, world);
     let before_ms = write(plan, planner, world);
-    let forfeited_ms = world.nodes[&first].view.hard_state.clock_offset_ms;
-    let mut unset: Vec<u64> = plan.ids().collect();
-    let mut after_ms = before_ms;
-    while !unset.is_empty() {
-        let leading = unset.iter().position(|id| Some(*id) == world.leader());
-        let node = unset.remove(leading.unwrap_or(0));
-        planner.run_now(world, EventKind::SetWallClock { node, offset_ms });
-        after_ms = write(plan, planner, world);
-        let cut_ms = after_ms - before_ms;
-        assert!(
-            node != first || cut_ms <= CUT_MAX_MS,
-            "the step of leader {first} cuts leases by {cut_ms} ms"
-        );
+    for node in plan.ids() {
+        planner.run_now(world, EventKind::SetWallClock { node, offset_ms: 365 * 24 * HOUR_MS });
+        write(plan, planner, world);
     }
-    let lag_ms = offset_ms - forfeited_ms - after_ms;
-    assert!(!has_other_voter || lag_ms <= CUT_MAX_MS, "log time lags all clocks by {lag_ms} ms");
-    check_fast_winner(plan, planner, world, offset_ms);
-}
-
-/// With all clocks at `offset_ms`, sets that of a follower ahead, and transfers leadership to it. Log time must not jump.
-fn check_fast_winner(plan: &Plan, planner: &mut Planner, world: &mut World, offset_ms: i64) {
-    let before_ms = write(plan, planner, world);
-    let Some(leader) = world.leader() else { return };
-    let membership = world.nodes[&leader].engine().membership();
-    let is_minority = |id: &u64| *id != leader && needs_other_full_voter(membership, *id);
-    let Some(node) = membership.voters().iter().copied().find(is_minority) else { return };
-    planner.run_now(world, EventKind::SetWallClock { node, offset_ms: offset_ms + HOUR_MS });
-    planner.run_now(world, EventKind::Transfer { node: leader, target: Some(node) });
-    advance(planner, world, world.now_us + plan.election_us);
-    let cut_ms = write(plan, planner, world) - before_ms;
-    assert!(cut_ms <= CUT_MAX_MS, "the clock of node {node} alone cuts leases by {cut_ms} ms");
-    planner.run_now(world, EventKind::SetWallClock { node, offset_ms });
-}
-
-fn needs_other_full_voter(membership: &Membership<Test>, leader: u64) -> bool {
-    !membership.is_quorum(|id| id == leader || membership.is_witness(id))
+    // A host tells its quiesced nodes of a step.
+    for node in plan.ids() {
+        world.step(node, Input::Timeout, false);
+    }
+    advance(planner, world, world.now_us + 4 * plan.election_us);
+    restart_all(plan, planner, world);
+    converge(plan, planner, world);
+    let change_ms = write(plan, planner, world) - before_ms;
+    assert!(
+        change_ms.abs() <= CUT_MAX_MS,
+        "steps of all clocks and a restart move log time by {change_ms} ms"
+    );
 }
 
 /// Commits a command, and returns its offset.

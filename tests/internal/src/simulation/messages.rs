@@ -101,9 +101,12 @@ impl MessageKind {
             | Body::TransferDrained
             | Body::TransferAborted => Self::TransferResponse,
             Body::TrialRequest { .. } | Body::TrialResponse { .. } => Self::Trial,
-            Body::Health(_) | Body::NeededEntries { .. } | Body::SpeedRequest { .. } | Body::Speed(_) => {
-                Self::Report
-            }
+            Body::Health(_)
+            | Body::LogTime { .. }
+            | Body::TimestampRequest
+            | Body::NeededEntries { .. }
+            | Body::SpeedRequest { .. }
+            | Body::Speed(_) => Self::Report,
             Body::Removed { .. } | Body::RemovalQuery | Body::AdditionDiscarded { .. } => Self::Removed,
             Body::IdentityRequest { .. } => Self::IdentityRequest,
             Body::IdentityResponse { .. } => Self::IdentityResponse,

@@ -637,6 +637,7 @@ impl World {
         if let Some(engine) = node.engine.as_mut().filter(|_| self.delays_commits) {
             engine.delay_commits(Duration::from_millis(5));
         }
+        self.note_start(id);
         self.oracle.restarted(&self.nodes[&id]);
         self.oracle.saw_entries(&self.nodes[&id].view, 0);
         self.oracle.check_node(id, &self.nodes);
@@ -775,7 +776,7 @@ impl World {
                 inputs.into_iter().for_each(|input| self.step(to, input, false));
             }
             What::Message(message) => {
-                self.note_clock_message(from, to, envelope.sent_us, &message);
+                self.note_clock_message(to, &message);
                 self.step(to, Input::Receive { from, message }, defers_effects);
             }
             What::Snapshot { id, request: snapshot, image } => {

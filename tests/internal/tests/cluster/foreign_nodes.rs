@@ -134,7 +134,7 @@ async fn foreign_sender_gets_only_identity_responses() {
     let recipient = Recipient { cluster: ClusterId::new(7), store: StoreId::new(8), group: 0 };
     let heartbeat = Message::new(
         before.term + 5,
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
     );
     let mut responses = Vec::new();
     while responses.len() < 20 {

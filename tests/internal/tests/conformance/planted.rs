@@ -25,7 +25,7 @@ use bugs::{Bug, Survey};
 fn log_suite_catches_every_planted_bug() {
     let checks =
         ["every_field_of_the_hard_state_is_stored", "every_field_of_an_entry_is_stored_at_any_index"];
-    assert_eq!(measure(&checks, 2, &|| block_on(broken_log::run_suite())), 233);
+    assert_eq!(measure(&checks, 2, &|| block_on(broken_log::run_suite())), 252);
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn network_suite_catches_every_planted_bug() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(broken_network::run_suite())
     };
-    assert_eq!(measure(&checks, 4, &suite), 1018);
+    assert_eq!(measure(&checks, 4, &suite), 1027);
 }
 
 #[test]

@@ -77,8 +77,7 @@ fn attach_shortens_the_timeout_of_earlier_calls() {
         Box::pin(async move {
             let (cluster, network) = (Cluster::of(&wire, 1).await, wire.network(2, "2"));
             wire.set(|link| link.is_down = true);
-            let heartbeat =
-                Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+            let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
             network.send(3, Some(&"3".to_owned()), vec![Message::new(1, heartbeat)]);
             wire.world.let_pass(ms(1)).await;
             let _endpoint =

@@ -216,8 +216,7 @@ fn delayed_messages_for_the_former_store_raise_no_alarm() {
         sim.run(async {
             let cluster = cluster(&sim, 3).await;
             let before = cluster.metrics(3);
-            let body =
-                Body::Heartbeat { round: 1, commit: before.last, matched: before.last, forfeited_ms: 0 };
+            let body = Body::Heartbeat { round: 1, commit: before.last, matched: before.last, epoch: 0 };
             let mut delayed = Message::new(before.term, body);
             delayed.recipient =
                 Recipient { cluster: before.membership.membership.cluster(), store: before.store, group: 0 };

@@ -2,6 +2,7 @@
 //! the public API.
 
 mod addition;
+mod any_clocks;
 mod bursts;
 mod cancellation;
 mod catch_up;

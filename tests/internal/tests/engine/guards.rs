@@ -64,8 +64,7 @@ fn joining_node_reports_store_id_only_once_durable() {
     cluster.add_fresh(2);
     cluster.slow_disk(2);
     // The node learns that it has lost an acknowledged entry, and changes its store id.
-    let heartbeat =
-        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::new(1, 1), forfeited_ms: 0 };
+    let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::new(1, 1), epoch: 0 };
     cluster.receive(2, 1, Message::new(2, heartbeat));
     assert_ne!(cluster.metrics(2).store, cluster.node(2).disk.hard_state.store);
     cluster.receive(

@@ -537,7 +537,7 @@ fn message_from_another_cluster_is_rejected_and_reported() {
 #[test]
 fn message_without_store_id_does_not_depose_leader() {
     let mut cluster = bootstrapped();
-    let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+    let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
     let term = cluster.term(1);
     cluster.receive(1, 2, Message::new(term + 1_000_000, body));
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::Leader, term));
@@ -602,7 +602,7 @@ fn rejected_senders_are_logged_at_most_every_ten_seconds() {
     let mut cluster = bootstrapped();
     let send_heartbeat = |cluster: &mut Cluster, from: u64| {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(from.into()), group: 0 };
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
         cluster.receive(2, from, Message { recipient, ..Message::new(2, body) });
     };
     (100..200).for_each(|from| send_heartbeat(&mut cluster, from));
@@ -621,7 +621,7 @@ fn rejected_senders_are_logged_at_most_every_ten_seconds() {
     // Two members of one cluster that alternate in addressing the same wrong store are logged once.
     for from in [3, 1, 3, 1] {
         let recipient = Recipient { cluster: ClusterId::new(80), store: StoreId::new(2), group: 0 };
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
         cluster.receive(2, from, Message { recipient, ..Message::new(2, body) });
         cluster.run(11_000);
     }

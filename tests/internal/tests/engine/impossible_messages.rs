@@ -18,7 +18,7 @@ use super::known_bugs::common::append_response;
 fn maximum_term_is_not_adopted() {
     let mut cluster = Cluster::of(3);
     let bodies: [Body<Test>; 3] = [
-        Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, epoch: 0 },
         Body::Append { prev: LogId::new(1, 1), entries: Entries::empty(), commit: 1 },
         Body::TimeoutNow,
     ];
@@ -82,13 +82,13 @@ fn leader_contradicting_committed_entry_stops_node() {
     // The committed entries are 1(t1), 2(t2) and 3(t2).
     let contradictions: [(Body<Test>, LogId); 12] = [
         // The leader counts on entries that this node lacks, but the loss is not this node's.
-        (Body::Heartbeat { round: 1, commit: id(3, 9), matched: id(3, 3), forfeited_ms: 0 }, id(3, 3)),
-        (Body::Heartbeat { round: 1, commit: id(3, 3), matched: id(3, 9), forfeited_ms: 0 }, id(3, 3)),
+        (Body::Heartbeat { round: 1, commit: id(3, 9), matched: id(3, 3), epoch: 0 }, id(3, 3)),
+        (Body::Heartbeat { round: 1, commit: id(3, 3), matched: id(3, 9), epoch: 0 }, id(3, 3)),
         (Body::Quiesce(Quiesce::Request { round: 1, last: id(3, 3) }), id(3, 3)),
-        (Body::Heartbeat { round: 1, commit: id(1, 3), matched: LogId::ZERO, forfeited_ms: 0 }, id(1, 3)),
+        (Body::Heartbeat { round: 1, commit: id(1, 3), matched: LogId::ZERO, epoch: 0 }, id(1, 3)),
         (Body::Commit { commit: id(1, 2) }, id(1, 2)),
         // An older term follows a newer one.
-        (Body::Heartbeat { round: 1, commit: id(1, 7), matched: LogId::ZERO, forfeited_ms: 0 }, id(1, 7)),
+        (Body::Heartbeat { round: 1, commit: id(1, 7), matched: LogId::ZERO, epoch: 0 }, id(1, 7)),
         (append(id(1, 3), &[3]), id(1, 3)),
         (append(id(1, 2), &[]), id(1, 2)),
         (append(id(1, 7), &[3]), id(1, 7)),
@@ -161,7 +161,7 @@ fn huge_term_jump_is_rejected_and_reported() {
     let last = cluster.metrics(1).last;
     let far = cluster.term(1) + leap_max + 1;
     let bodies: [Body<Test>; 4] = [
-        Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, epoch: 0 },
         Body::VoteRequest { kind: openconsensus::wire::VoteKind::Transfer, campaign: 1, last },
         Body::AppendResponse { result: AppendResult::StaleTerm },
         Body::TimeoutNow,
@@ -186,7 +186,7 @@ fn huge_term_jump_is_rejected_and_reported() {
     assert!(metrics.stranger.is_some_and(|sender| sender.id == 2 && sender.is_impossible));
 
     // The limit still lets a node rejoin after years of downtime.
-    let heartbeat = Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, forfeited_ms: 0 };
+    let heartbeat = Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, epoch: 0 };
     cluster.receive(3, 2, Message::new(far - 1, heartbeat));
     assert_eq!(cluster.term(3), far - 1);
 }
@@ -199,7 +199,7 @@ fn non_member_claiming_leadership_is_rejected() {
     let term = cluster.term(1);
     for id in 1..=3 {
         let heartbeat =
-            Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, forfeited_ms: 0 };
+            Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, epoch: 0 };
         cluster.receive(id, 9, Message::new(term, heartbeat));
         let metrics = cluster.metrics(id);
         assert_eq!((metrics.leader, metrics.counters.messages_refused), (Some(1), 1));

@@ -1,7 +1,8 @@
 //! Log time: the timestamps that leaders put on entries when clocks differ, jump or stop.
 
 use openconsensus::engine::Input;
-use openconsensus::{Config, LogTime, Tuning};
+use openconsensus::wire::Body;
+use openconsensus::{Config, LogTime};
 use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, split_off};
 
 use super::known_bugs::common::purging;
@@ -139,59 +140,69 @@ fn step_clocks(cluster: &mut Cluster, leader: u64, ids: &[u64], ms: i64) -> i64 
 }
 
 #[test]
-fn leader_keeps_leading_if_its_clock_is_set_back_or_slightly_forward() {
-    for ms in [-HOUR_MS, 500] {
-        let mut cluster = with_clock_lag(Config::default(), [0; 3]);
-        let before = step_clocks(&mut cluster, 1, &[1, 2, 3], ms);
-        assert_eq!(write(&mut cluster, 1), before);
-        assert!(cluster.is_leader(1));
+fn steps_of_any_clocks_neither_move_log_time_nor_delay_a_write() {
+    for ids in [&[1][..], &[2, 3], &[2, 3, 1]] {
+        for ms in [-HOUR_MS, 300, 600_000, 50 * 365 * 24 * HOUR_MS] {
+            let mut cluster = reporting(3);
+            let before = step_clocks(&mut cluster, 1, ids, ms);
+            assert_eq!(write_to_leader(&mut cluster), before);
+            cluster.run(1_000);
+            assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + 1_000, Some(1)));
+            fail_over_to(&mut cluster, 3);
+            cluster.settle();
+            assert_eq!(write_to_leader(&mut cluster), before + 1_000 + TIMEOUT_MS, "{ids:?} by {ms} ms");
+        }
+    }
+}
+
+/// Each node has stored the step.
+#[test]
+fn only_downtime_counts_after_a_step_of_all_clocks() {
+    for (voters, ms) in [(1, HOUR_MS), (1, -HOUR_MS), (3, HOUR_MS), (3, -HOUR_MS)] {
+        let (mut cluster, ids) = (reporting(voters), Vec::from_iter(1..=voters));
+        let before = step_clocks(&mut cluster, 1, &ids, ms);
+        cluster.settle();
+        ids.iter().for_each(|id| reboot(&mut cluster, *id, before + ms + 100_000));
+        cluster.elect(1);
+        let downtime_ms = write(&mut cluster, 1) - before;
+        assert!((100_000..=100_000 + TIMEOUT_MS).contains(&downtime_ms), "{voters}, {ms}: {downtime_ms}");
     }
 }
 
 #[test]
-fn correction_of_slow_clocks_reaches_log_time_before_the_next_command() {
-    for ms in [501, 600_000, 50 * 365 * 24 * HOUR_MS] {
-        let mut cluster = reporting(3);
-        let before = step_clocks(&mut cluster, 1, &[2, 3, 1], ms);
-        let last = cluster.metrics(1).last;
-        cluster.write(1, 2);
-        assert_eq!(cluster.metrics(1).last, last, "a command is appended before the jump");
-        cluster.run(1);
-        assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + ms + 1, Some(1)));
-    }
-}
-
-/// A leader still takes the forwarded writes that were in flight when it began a transfer.
-#[test]
-fn correction_of_slow_clocks_holds_forwarded_writes_during_a_transfer() {
-    for (ms, is_appended) in [(0, true), (HOUR_MS, false)] {
-        let mut cluster = reporting(3);
-        cluster.write(2, 1);
-        let before = write(&mut cluster, 1);
-        cluster.write(2, 2);
-        let in_flight = cluster.intercept(|letter| letter.from == 2);
-        cluster.transfer(1, Some(3));
-        (1..=3).for_each(|id| set_clock(&mut cluster, id, after_noon(before + ms)));
-        let last = cluster.metrics(1).last;
-        in_flight.into_iter().for_each(|letter| cluster.deliver(letter));
-        assert_eq!(last < cluster.metrics(1).last, is_appended, "{ms} ms");
-    }
-}
-
-#[test]
-fn log_time_follows_a_majority_without_the_leader() {
+fn rolling_restart_with_corrected_clocks_expires_nothing() {
     let mut cluster = reporting(3);
-    let before = step_clocks(&mut cluster, 1, &[2, 3], HOUR_MS);
-    cluster.run(1_000);
-    assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + HOUR_MS + 1_000, Some(1)));
+    let before = write(&mut cluster, 1);
+    for (id, elapsed_ms) in [(2, 0), (3, 1_000)] {
+        reboot(&mut cluster, id, before + elapsed_ms + HOUR_MS);
+        cluster.run(1_000);
+    }
+    fail_over_to(&mut cluster, 3);
+    cluster.settle();
+    assert_eq!(write_to_leader(&mut cluster), before + 2_000 + TIMEOUT_MS);
 }
 
 #[test]
-fn step_of_the_leaders_clock_alone_expires_nothing_and_deposes_nobody() {
+fn log_time_advances_on_request_and_stays_advanced() {
     let mut cluster = reporting(3);
-    let before = step_clocks(&mut cluster, 1, &[1], 8 * HOUR_MS);
-    cluster.run(1_000);
-    assert_eq!((write_to_leader(&mut cluster), cluster.leader()), (before + 1_000, Some(1)));
+    let before = step_clocks(&mut cluster, 1, &[1, 2, 3], HOUR_MS);
+    let request = cluster.request();
+    cluster.step(1, Input::AdvanceLogTime { request, to: after_noon(before + HOUR_MS) });
+    assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS);
+    (1..=3).for_each(|id| reboot(&mut cluster, id, before + 2 * HOUR_MS));
+    cluster.elect(2);
+    assert_eq!(write(&mut cluster, 2), before + 2 * HOUR_MS + TIMEOUT_MS);
+}
+
+#[test]
+fn readers_of_log_time_cost_one_entry_per_tolerance() {
+    let mut cluster = reporting(3);
+    let before = cluster.metrics(1).last.index;
+    for _ in 0..100 {
+        (1..=3).for_each(|id| cluster.step(id, Input::RequestTimestamp));
+        cluster.run(10);
+    }
+    assert_eq!(cluster.metrics(1).last.index - before, 5);
 }
 
 #[test]
@@ -236,8 +247,31 @@ fn one_wrong_clock_after_a_full_restart_cuts_no_lease() {
     }
 }
 
+/// Node 3 has missed the loss, so its offset is an hour ahead although its clock is right.
 #[test]
-fn downtime_counts_if_the_right_clocks_are_heard_before_the_first_command() {
+fn offset_from_before_a_loss_of_time_confirms_nothing() {
+    for error_ms in [0, 2 * HOUR_MS] {
+        let mut cluster = reporting(3);
+        let before = write(&mut cluster, 1);
+        cluster.crash(3);
+        reboot(&mut cluster, 1, before + HOUR_MS);
+        reboot(&mut cluster, 2, before);
+        cluster.elect(1);
+        cluster.run(1_000);
+        let granted = write_to_leader(&mut cluster);
+        cluster.crash(2);
+        reboot(&mut cluster, 1, granted + HOUR_MS + error_ms);
+        cluster.restart(3);
+        set_clock(&mut cluster, 3, after_noon(granted + HOUR_MS));
+        cluster.elect(1);
+        cluster.run(1_000);
+        assert_eq!(write_to_leader(&mut cluster), granted + TIMEOUT_MS + 1_000);
+    }
+}
+
+/// Node 3 gets the entries of the new epoch, but is never told its time.
+#[test]
+fn node_drops_its_offset_with_the_first_entry_of_a_new_epoch() {
     let mut cluster = reporting(3);
     let before = write(&mut cluster, 1);
     for (id, down_ms) in [(1, HOUR_MS), (2, 0), (3, HOUR_MS)] {
@@ -246,29 +280,25 @@ fn downtime_counts_if_the_right_clocks_are_heard_before_the_first_command() {
     cluster.cut(1, 3);
     cluster.elect(1);
     cluster.heal();
-    cluster.run(1_000);
-    assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + TIMEOUT_MS + 1_000);
-    assert_eq!(cluster.metrics(2).forfeited_ms, 0);
+    let is_time = |letter: &Letter| matches!(letter.body(), Some(Body::LogTime { .. }));
+    cluster.run_but(1_000, is_time);
+    cluster.intercept(is_time);
+    assert_eq!(cluster.node(3).disk.entries(), cluster.node(1).disk.entries());
+    assert!(1 << 50 < cluster.node(3).disk.hard_state.clock_offset_ms);
 }
 
-/// Otherwise the two right clocks would make up for it after the next restart, and cut the leases granted since.
 #[test]
-fn forfeited_time_is_stored() {
+fn offset_from_before_an_election_confirms_downtime() {
     let mut cluster = reporting(3);
     let before = write(&mut cluster, 1);
+    fail_over_to(&mut cluster, 2);
+    cluster.run(1_000);
     cluster.crash(3);
-    reboot(&mut cluster, 1, before + HOUR_MS);
-    reboot(&mut cluster, 2, before);
-    cluster.elect(1);
-    cluster.run(1_000);
-    let granted = write_to_leader(&mut cluster);
-    cluster.crash(2);
-    reboot(&mut cluster, 1, granted + HOUR_MS);
-    cluster.restart(3);
-    set_clock(&mut cluster, 3, after_noon(granted + HOUR_MS));
-    cluster.elect(1);
-    cluster.run(1_000);
-    assert_eq!(write_to_leader(&mut cluster), granted + TIMEOUT_MS + 1_000);
+    reboot(&mut cluster, 2, before + HOUR_MS);
+    cluster.restart(1);
+    set_clock(&mut cluster, 1, after_noon(before + HOUR_MS));
+    cluster.elect(2);
+    assert_eq!(write(&mut cluster, 2), before + HOUR_MS + TIMEOUT_MS);
 }
 
 /// Voters with right clocks. Node 1 leads.
@@ -355,36 +385,9 @@ fn idle_time_counts_if_all_remaining_voters_have_rebooted() {
     assert_eq!(write_to_leader(&mut cluster), before + 11_000 + TIMEOUT_MS);
 }
 
-/// The clock of a voter with a fault counts too.
+/// The parent group has lost an hour, and its leases move with the split.
 #[test]
-fn correction_during_an_election_reaches_log_time_before_the_next_command() {
-    for is_full in [false, true] {
-        let mut cluster = reporting(3);
-        cluster.step(2, Input::DiskFull { is_full });
-        let before = step_clocks(&mut cluster, 1, &[2, 3], HOUR_MS);
-        fail_over_to(&mut cluster, 3);
-        cluster.settle();
-        assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + TIMEOUT_MS);
-    }
-}
-
-/// Node 2 responds only at first, and node 3 only after more than the stall timeout.
-#[test]
-fn jump_precedes_the_next_command_although_the_responses_are_far_apart() {
-    let tuning = Tuning { write_stall_timeout_ms: 10, ..Tuning::default() };
-    let mut cluster = Cluster::with_config(5, Config { tuning, ..Config::default() });
-    (1..=5).for_each(|id| set_clock(&mut cluster, id, NOON));
-    cluster.elect(1);
-    let before = step_clocks(&mut cluster, 1, &[5, 4, 3, 2, 1], HOUR_MS);
-    let all_but = |id| move |letter: &Letter| letter.is_heartbeat_response() && letter.from != id;
-    cluster.run_but(1, all_but(2));
-    cluster.run_but(100, all_but(3));
-    assert_eq!(write_to_leader(&mut cluster), before + HOUR_MS + 101);
-}
-
-/// The parent group has forfeited an hour, and its leases move with the split.
-#[test]
-fn split_off_group_does_not_make_up_for_the_time_that_its_parent_has_forfeited() {
+fn split_off_group_does_not_make_up_for_the_time_that_its_parent_has_lost() {
     for (first, slow) in [(1, None), (1, Some(1)), (1, Some(2)), (2, None), (2, Some(2))] {
         let case = format!("node {first} leads first, and the clock of {slow:?} is slow");
         let (mut cluster, mut state) = (Cluster::empty(Config::default()), split_off(3));
@@ -394,7 +397,6 @@ fn split_off_group_does_not_make_up_for_the_time_that_its_parent_has_forfeited()
             cluster.slow_disk(id);
             cluster.restart(id);
             set_clock(&mut cluster, id, after_noon(if Some(id) == slow { 0 } else { HOUR_MS }));
-            assert_eq!(cluster.metrics(id).forfeited_ms, 0);
         }
         if first != 1 {
             cluster.crash(1);
@@ -406,12 +408,11 @@ fn split_off_group_does_not_make_up_for_the_time_that_its_parent_has_forfeited()
         cluster.run(1_000);
         let time = write(&mut cluster, first);
         assert!((1_000..1_000 + ELECTION_MS).contains(&time), "{case}: {time}");
-        assert_eq!(cluster.metrics(3).forfeited_ms, HOUR_MS as u64, "{case}");
     }
 }
 
 #[test]
-fn split_off_group_with_right_clocks_forfeits_nothing_and_holds_no_write() {
+fn split_off_group_with_right_clocks_counts_downtime_and_holds_no_write() {
     let (mut cluster, mut state) = (Cluster::empty(Config::default()), split_off(3));
     state.applied.time = NOON;
     cluster.place_split_off(&state);

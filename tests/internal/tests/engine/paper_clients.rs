@@ -101,7 +101,7 @@ fn thesis_6_4_earlier_heartbeat_round_does_not_confirm_read() {
         2,
         Message::new(
             term,
-            Body::HeartbeatResponse { round: 0, promise_ms: 0, election_timeout_ms: 0, wall: None },
+            Body::HeartbeatResponse { round: 0, promise_ms: 0, election_timeout_ms: 0, log_time: None },
         ),
     );
     assert_eq!(read_index(&cluster, read), None);
@@ -126,7 +126,12 @@ fn stale_term_response_does_not_confirm_read() {
             from,
             Message::new(
                 old,
-                Body::HeartbeatResponse { round: 1_000, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                Body::HeartbeatResponse {
+                    round: 1_000,
+                    promise_ms: 0,
+                    election_timeout_ms: 0,
+                    log_time: None,
+                },
             ),
         );
         let term = cluster.term(2);
@@ -135,7 +140,12 @@ fn stale_term_response_does_not_confirm_read() {
             from,
             Message::new(
                 term,
-                Body::HeartbeatResponse { round: 1_000, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                Body::HeartbeatResponse {
+                    round: 1_000,
+                    promise_ms: 0,
+                    election_timeout_ms: 0,
+                    log_time: None,
+                },
             ),
         );
     }

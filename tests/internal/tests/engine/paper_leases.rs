@@ -60,7 +60,7 @@ fn would_vote(cluster: &mut Cluster, voter: u64, candidate: u64, kind: VoteKind)
 }
 
 fn response(promise_ms: u64, round: u64, term: u64) -> Message<openconsensus_internal_tests::engines::Test> {
-    Message::new(term, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0, wall: None })
+    Message::new(term, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms: 0, log_time: None })
 }
 
 // ---- promises ----

@@ -255,7 +255,7 @@ fn non_member_response_does_not_depose_leader() {
         9,
         Message::new(
             term + 100,
-            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
+            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, log_time: None },
         ),
     );
     assert_eq!((cluster.is_leader(1), cluster.term(1)), (true, term));

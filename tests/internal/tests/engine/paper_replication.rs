@@ -167,8 +167,7 @@ fn follower_does_not_commit_unmatched_entries() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 3]), (2, &[1, 1, 2]), (3, &[1, 1, 3])]);
     append_response(&mut cluster, 2, 1, append(4, 2, &[1, 1], 3));
     assert_eq!(cluster.committed(2), 2);
-    let heartbeat =
-        Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO, forfeited_ms: 0 };
+    let heartbeat = Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO, epoch: 0 };
     cluster.receive(2, 1, Message::new(4, heartbeat));
     assert_eq!(cluster.committed(2), 2, "entry 3 has a different term on the follower");
     cluster.lose_all();
@@ -186,7 +185,7 @@ fn commit_index_is_clamped_to_log() {
     let result = append_response(&mut cluster, 2, 1, append(2, 1, &[1], 90));
     assert_eq!(result, AppendResult::Matched { matched: 1 });
     for body in [
-        Body::Heartbeat { round: 1, commit: LogId::new(2, 90), matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::new(2, 90), matched: LogId::ZERO, epoch: 0 },
         Body::Commit { commit: LogId::new(2, 91) },
     ] {
         cluster.receive(2, 1, Message::new(2, body));

@@ -148,7 +148,7 @@ pub(super) fn spawn<T: MaybeSend + 'static>(
 }
 
 pub(super) fn heartbeat<C: TypeConfig>(round: u64) -> Message<C> {
-    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 })
+    Message::new(1, Body::Heartbeat { round, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 })
 }
 
 /// An append of one entry at `index` with a command of `bytes` bytes.

@@ -88,14 +88,11 @@ impl<C: TypeConfig> Values<'_, C> {
             Body::AppendResponse { result: AppendResult::Matched { matched: self.number() } },
             Body::AppendResponse { result: conflict },
             Body::AppendResponse { result: AppendResult::StaleTerm },
-            Body::Heartbeat {
-                round: self.number(),
-                commit,
-                matched: self.log_id(),
-                forfeited_ms: self.number(),
-            },
+            Body::Heartbeat { round: self.number(), commit, matched: self.log_id(), epoch: self.number() },
             self.heartbeat_response(false),
             self.heartbeat_response(true),
+            Body::LogTime { epoch: self.number(), time: LogTime::from_millis(self.number()) },
+            Body::TimestampRequest,
             Body::Commit { commit },
             Body::ReadRequest { read: self.number(), by_lease: false },
             Body::ReadRequest { read: self.number(), by_lease: true },
@@ -110,7 +107,7 @@ impl<C: TypeConfig> Values<'_, C> {
             round: self.number(),
             promise_ms: self.number(),
             election_timeout_ms: self.number(),
-            wall: self.clock(has_clock),
+            log_time: self.clock(has_clock),
         }
     }
 
@@ -220,8 +217,8 @@ impl<C: TypeConfig> Values<'_, C> {
                 granted,
                 clock: granted.then(|| {
                     let is_known = kind != VoteKind::Transfer;
-                    let (wall, log_time) = (self.clock(is_known), self.clock(is_known));
-                    Box::new(VoterClock { wall, log_time, forfeited_ms: self.number() })
+                    let (estimate, log_time) = (self.clock(is_known), self.clock(is_known));
+                    Box::new(VoterClock { estimate, log_time, epoch: self.number() })
                 }),
             }));
         }

@@ -235,6 +235,8 @@ pub(in crate::conformance) fn hard_states<C: TypeConfig>(samples: &impl Samples<
     let promised = HardState { promise_ms: 150, ..claimed };
     let contradicted = HardState { contradicted_at: Some(LogId::new(4, 9)), ..promised };
     let diverged = HardState { diverged_at: Some(0), ..contradicted };
+    // An offset that equals the epoch needs only version 2.
+    let equal = |ms: u64| HardState { clock_offset_ms: ms.cast_signed(), clock_epoch: ms, ..diverged };
     let offset = HardState { clock_offset_ms: -600, ..diverged };
     let lost = HardState { clock_epoch: 2, ..offset };
     let superseded = HardState { superseded_by: values.cluster(), ..lost };
@@ -250,10 +252,9 @@ pub(in crate::conformance) fn hard_states<C: TypeConfig>(samples: &impl Samples<
         disputed_at: Some(NUMBER_MAX),
         ..plain
     };
-    states.splice(
-        7..7,
-        [claimed, promised, contradicted, diverged, offset, lost, superseded, disputed, extreme, plain],
-    );
+    let second = [claimed, promised, contradicted, diverged, equal(600), equal(NUMBER_MAX)];
+    let third = [offset, lost, superseded, disputed, extreme, offset, plain];
+    states.splice(7..7, second.into_iter().chain(third));
     states
 }
 

@@ -367,13 +367,13 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
             round: input.number(),
             commit: log_id(input),
             matched: log_id(input),
-            forfeited_ms: input.number(),
+            epoch: input.number(),
         },
         8 => Body::HeartbeatResponse {
             round: input.number(),
             promise_ms: input.number(),
             election_timeout_ms: input.number(),
-            wall: time(input),
+            log_time: time(input),
         },
         9 => Body::Commit { commit: log_id(input) },
         10 => match input.below(4) {
@@ -415,7 +415,7 @@ fn body(input: &mut BytesIn<'_>) -> Body<Test> {
 }
 
 fn clock(input: &mut BytesIn<'_>) -> VoterClock {
-    VoterClock { wall: time(input), log_time: time(input), forfeited_ms: input.number() }
+    VoterClock { estimate: time(input), log_time: time(input), epoch: input.number() }
 }
 
 fn time(input: &mut BytesIn<'_>) -> Option<LogTime> {

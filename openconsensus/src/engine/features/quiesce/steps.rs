@@ -105,15 +105,14 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether the log is not entirely committed and durable, a request or installation is pending, a leader
-    /// wants to transfer leadership or to compare clocks, or an operator has paused elections or heartbeats.
+    /// wants to transfer leadership, a follower has yet to ask for log time, or an operator has paused elections or heartbeats.
     fn has_local_work(&self) -> bool {
         self.log().committed() < self.log().last().index
             || !self.writes().is_done(self.writes().of_all(self.log()))
             || self.snapshots().installing.is_some()
             || self.has_requests()
             || self.is_joining()
-            || self.holds_for_clock()
-            || self.has_unsettled_forfeit()
+            || self.clock.must_ask(self.term())
             || (self.is_witness() || self.has_diverged() || self.policy.has_reported_trouble())
                 && self.as_leader().is_some()
             || self.elections_paused

@@ -85,7 +85,7 @@ mod tests {
         receive(
             &mut engine,
             later + Duration::from_millis(50),
-            Body::HeartbeatResponse { round: 2, promise_ms: 0, election_timeout_ms: 0, wall: None },
+            Body::HeartbeatResponse { round: 2, promise_ms: 0, election_timeout_ms: 0, log_time: None },
         );
         assert!(engine.has_quorum_contact(later + timeout - NANO));
         assert!(!engine.has_quorum_contact(later + timeout));
@@ -111,7 +111,7 @@ mod tests {
             receive(
                 &mut engine,
                 at,
-                Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, log_time: None },
             );
             receive(&mut engine, at, Body::AppendResponse { result: AppendResult::StaleTerm });
             receive(&mut engine, at, Body::AppendResponse { result: AppendResult::Matched { matched: 1 } });
@@ -133,7 +133,7 @@ mod tests {
                 peer,
                 &mut engine,
                 at(ms + 5),
-                Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, wall: None },
+                Body::HeartbeatResponse { round, promise_ms: 0, election_timeout_ms: 0, log_time: None },
             );
             // The leader and one peer are not a quorum of five.
             let quorum_contact = if peer == 2 { 0 } else { 50 + 20 * (peer - 3) };

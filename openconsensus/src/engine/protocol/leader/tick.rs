@@ -33,8 +33,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_resting() {
             return self.tick_quiesced(now);
         }
-        let (heartbeats_paused, may_quiesce) =
-            (self.heartbeats_paused && !self.holds_for_clock(), self.prepare_quiesce(now));
+        let (heartbeats_paused, may_quiesce) = (self.heartbeats_paused, self.prepare_quiesce(now));
         let Some((leader, mut cx)) = self.leading() else { return };
         // Pending reads need heartbeats even while those are paused: their own round may have been lost.
         if !heartbeats_paused || !leader.reads.is_empty() {
@@ -93,7 +92,7 @@ impl<C: TypeConfig> Leader<C> {
     ) {
         self.round += 1;
         self.rounds.begin(self.round, now, millis(cx.config.election_timeout_ms_max()));
-        let (round, commit, forfeited_ms) = (self.round, cx.commit(), cx.forfeited_ms());
+        let (round, commit, epoch) = (self.round, cx.commit(), cx.clock_epoch());
         for (peer, progress) in self.peers.iter_mut() {
             let matched = progress.proven_entry(cx, self.term_start);
             let body = if may_quiesce && commit.index <= matched.index {
@@ -103,7 +102,7 @@ impl<C: TypeConfig> Leader<C> {
                 // A heartbeat would wake the group whenever a read overlaps a write. The peer commits `matched`.
                 Body::Quiesce(Quiesce::Request { round, last: matched })
             } else {
-                Body::Heartbeat { round, commit, matched, forfeited_ms }
+                Body::Heartbeat { round, commit, matched, epoch }
             };
             cx.send(*peer, body);
         }
@@ -115,12 +114,7 @@ impl<C: TypeConfig> Leader<C> {
             let matched = peer.proven_entry(cx, self.term_start);
             cx.send(
                 *id,
-                Body::Heartbeat {
-                    round: self.round,
-                    commit: cx.commit(),
-                    matched,
-                    forfeited_ms: cx.forfeited_ms(),
-                },
+                Body::Heartbeat { round: self.round, commit: cx.commit(), matched, epoch: cx.clock_epoch() },
             );
         }
     }

@@ -14,7 +14,7 @@ use crate::engine::protocol::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Reply, RequestId, millis};
 use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
-use crate::message::Body;
+use crate::message::{Body, VoterClock};
 use crate::types::{
     ClusterId, DeploymentId, Entry, LogId, Membership, MembershipChange, NodeIdentity, Payload, Recipient,
     StoreId, TypeConfig,
@@ -255,7 +255,7 @@ impl<C: TypeConfig> Engine<C> {
             return;
         }
         if matches!(joining.purpose, Purpose::Bootstrap { .. }) {
-            self.clock.on_peer_clock(from, 0, who.wall, None);
+            self.clock.on_peer_clock(from, VoterClock { estimate: who.wall, ..VoterClock::default() });
         }
         // Another node has finished its handshake first, and the first entry is on its way here, or has arrived.
         let is_listed = !who.cluster.is_none() && !self.store.is_none() && recipient.store == self.store;
@@ -380,7 +380,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         let log_id = LogId { term: 1, index: 1 };
         let payload = Payload::Membership(membership);
-        self.clock.bootstrap();
+        self.clock.bootstrap(log_id.term);
+        self.store_clock();
         self.log.append(vec![Entry { log_id, time: self.clock.time(), payload }].into());
         let until = self.writes.of_entry(log_id.index, &self.log);
         let failure = Reply::InitializeFailed(InitializeError::Fatal(Fatal::Stopped));

@@ -98,11 +98,7 @@ impl<C: TypeConfig> Engine<C> {
         if !entries.is_empty() && self.pauses_appends(now) {
             return;
         }
-        let last = self.log.last();
         self.append_from_leader(entries.starting_at(committed + 1));
-        if last != self.log.last() && commit < last_sent && self.log.last().term == self.term {
-            self.clock.sample(self.term);
-        }
         self.acknowledge(from, last_sent, commit);
     }
 
@@ -133,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
         if first_new <= self.log.last().index {
             self.truncate(first_new);
         }
-        self.clock.follow(entries.time());
+        self.follow_log_time(entries.time());
         self.log.append(entries.starting_at(first_new));
     }
 
@@ -214,11 +210,9 @@ impl<C: TypeConfig> Engine<C> {
         // A response implies that this node can write. A leader without a quorum of such nodes steps down.
         if !self.is_disk_stalled(now) {
             let promise_ms = self.promise(now, from);
-            let election_timeout_ms = self.config.election_timeout_ms;
-            self.send(
-                from,
-                Body::HeartbeatResponse { round, promise_ms, election_timeout_ms, wall: self.clock.wall() },
-            );
+            let (election_timeout_ms, log_time) =
+                (self.config.election_timeout_ms, self.clock.for_leader(self.term, self.log.last().term));
+            self.send(from, Body::HeartbeatResponse { round, promise_ms, election_timeout_ms, log_time });
         }
     }
 

@@ -159,7 +159,7 @@ impl<C: TypeConfig> Engine<C> {
             self.counters.snapshots_installed += 1;
             self.log.install(meta.applied_state());
             if self.log.last() == last {
-                self.clock.follow(meta.time);
+                self.follow_log_time(meta.time);
             }
             self.snapshots.replace(meta, now);
             self.writes.stage_purge(last);

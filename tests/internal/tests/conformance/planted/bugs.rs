@@ -153,7 +153,7 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
     }
     match values.iter().find(|value| !value.is_null()) {
         _ if !variants.is_empty() => return all,
-        _ if is(&["cluster", "ours", "store", "stores.*"]) => {
+        _ if is(&["cluster", "superseded_by", "ours", "store", "stores.*"]) => {
             all.extend([Constant(json!(0)), Narrowed(64), Narrowed(127)])
         }
         Some(Value::Number(_)) if is(&["zones.commit"]) => all.push(Constant(json!(1))),
@@ -220,6 +220,11 @@ impl Bug {
                 Some("members" | "commit") if self.path.iter().any(|name| name == "zones") => "zones",
                 // The serde form keeps the cluster id with the zones.
                 Some("zones") if matches!(self.damage, Damage::NotCleared) => "cluster",
+                // The serde form has its own names for these.
+                Some("forfeited_ms") if self.site == "stored_hard_state" => "clock_offset_ms",
+                Some("forfeited_ms") => "epoch",
+                Some("wall") if self.path.iter().any(|name| name == "HeartbeatResponse") => "log_time",
+                Some("wall") if self.path.iter().any(|name| name == "clock") => "estimate",
                 Some(field) => field,
                 None => self.site,
             };

@@ -118,8 +118,7 @@ fn drain_keeps_a_discarded_node_that_a_leader_contacts_meanwhile() {
             // Lets the notices of the other members arrive.
             fleet.world.let_pass(TIMEOUT / 20).await;
             let leader = fleet.leader(group).unwrap();
-            let heartbeat =
-                Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+            let heartbeat = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
             let added = new.metrics().latest().membership.membership.clone();
             let recipient = Recipient { cluster: added.cluster(), store: added.store(4).unwrap(), group };
             new.receive(leader.id, vec![Message { recipient, ..Message::new(leader.term, heartbeat) }])

@@ -1,10 +1,11 @@
-//! Log time on complete nodes, standalone and on hosts: the driver must read the wall clock before any command is appended.
+//! Log time on complete nodes, standalone and on hosts: the driver must show each node the steps of its wall clock.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use openconsensus::wire::Body;
-use openconsensus::{AsyncRuntime, LogTime, Payload};
+use openconsensus::{AsyncRuntime, Freshness, LogTime, Payload, WriteError};
 
 use super::fleet::{Fleet, Mode, TIMEOUT, delay, in_both_modes, ms};
 
@@ -44,13 +45,29 @@ impl<'a> Group<'a> {
     }
 
     fn set_clocks(&self, machines: &[u64], offset_ms: i64) {
-        machines.iter().for_each(|machine| self.fleet.runtime(*machine).unwrap().set_wall_clock(offset_ms));
+        for machine in machines {
+            let wall = LogTime::from(self.fleet.runtime(*machine).unwrap().wall_clock()).as_millis();
+            self.fleet.step_wall_clock(*machine, self.true_ms() + offset_ms - wall.cast_signed());
+        }
+    }
+
+    fn true_ms(&self) -> i64 {
+        LogTime::from(self.fleet.world.wall_clock()).as_millis().cast_signed()
     }
 
     async fn idle(&self) {
         match self.fleet.mode {
             Mode::Hosted => self.fleet.quiesced(1).await,
             Mode::Standalone => self.fleet.world.let_pass(TIMEOUT * 3).await,
+        }
+    }
+
+    /// Stops all nodes for 100 s.
+    async fn outage(&self) {
+        (1..=3).for_each(|machine| self.fleet.kill(machine));
+        self.fleet.world.let_pass(ms(100_000)).await;
+        for machine in 1..=3 {
+            self.fleet.restart(machine).await;
         }
     }
 
@@ -71,42 +88,54 @@ impl<'a> Group<'a> {
     }
 }
 
+/// On hosts, the group is quiesced from before the correction until the outage.
 #[test]
-fn write_at_the_instant_of_a_correction_has_the_right_time() {
-    for machine in [1, 3] {
+fn correction_of_all_clocks_moves_log_time_only_on_request() {
+    in_both_modes(async |fleet| {
+        let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
+        group.set_clocks(&[1, 2, 3], 0);
+        group.idle().await;
+        group.outage().await;
+        group.assert_writes_at(3, SLOW_MS).await;
+        assert_eq!(skews(fleet)[group.leader() as usize - 1], Some(-SLOW_MS / 1000));
+
+        let follower = fleet.live(1, group.leader() % 3 + 1).unwrap();
+        assert_matches!(follower.advance_log_time().await, Err(WriteError::NotLeader { leader: Some(_) }));
+        fleet.leading(1).unwrap().advance_log_time().await.unwrap();
+        group.assert_writes_at(3, 0).await;
+        group.outage().await;
+        group.assert_writes_at(3, 0).await;
+    });
+}
+
+#[test]
+fn bootstrap_starts_at_the_median_of_the_clocks() {
+    for (wrong, offset_ms) in [(1, HOURS_MS), (1, SLOW_MS), (2, HOURS_MS), (2, SLOW_MS)] {
         in_both_modes(async |fleet| {
-            let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
-            group.set_clocks(&[1, 2, 3], 0);
-            group.assert_writes_at(machine, 0).await;
-            for machine in 1..=3 {
-                fleet.restart(machine).await;
-            }
-            group.assert_writes_at(machine, 0).await;
+            fleet.step_wall_clock(wrong, offset_ms);
+            let time = fleet.bootstrap(1, &[1, 2, 3]).await.read_time(Freshness::Latest).await.unwrap();
+            let error_ms = time.as_millis().abs_diff(LogTime::from(fleet.world.wall_clock()).as_millis());
+            assert!(error_ms < 300, "node {wrong} is off by {offset_ms} ms: {error_ms}");
         });
     }
 }
 
 #[test]
-fn clocks_that_are_corrected_one_by_one_move_log_time_once() {
+fn only_a_linearizable_read_of_an_old_time_appends_an_entry() {
     in_both_modes(async |fleet| {
-        let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
-        for (machine, expected_ms) in [(2, SLOW_MS), (1, 0), (3, 0)] {
-            group.set_clocks(&[machine], 0);
-            group.assert_writes_at(machine, expected_ms).await;
+        let group = Group::boot(fleet, [0; 3], 0).await;
+        for machine in [1, 3] {
             group.idle().await;
+            let (node, last) =
+                (fleet.live(1, machine).unwrap(), fleet.replica(1, 1).unwrap().log.state().last);
+            for (freshness, entries) in
+                [(Freshness::Local, 0), (Freshness::Latest, 1), (Freshness::Latest, 1)]
+            {
+                let time = fleet.within(ms(20), "the time", node.read_time(freshness)).await.unwrap();
+                assert!((time.as_millis().cast_signed() - group.true_ms()).abs() < ERROR_MAX_MS);
+                assert_eq!(fleet.replica(1, 1).unwrap().log.state().last.index - last.index, entries);
+            }
         }
-    });
-}
-
-#[test]
-fn correction_of_the_followers_reaches_an_idle_leader() {
-    in_both_modes(async |fleet| {
-        let group = Group::boot(fleet, [0; 3], SLOW_MS).await;
-        group.set_clocks(&[2, 3], 0);
-        // It makes a quiesced follower read its clock.
-        fleet.leading(1).unwrap().read().await.unwrap();
-        group.idle().await;
-        group.assert_writes_at(1, 0).await;
     });
 }
 
@@ -171,15 +200,12 @@ fn old_entries_are_not_mistaken_for_skew() {
         fleet.restart(3).await;
         fleet.soon("node 3 to catch up", || fleet.replica(1, 3).unwrap().count.get() == 2).await;
         group.idle().await;
-        assert_eq!(skews(fleet), [Some(0), Some(0), None]);
-
-        group.assert_writes_at(1, 0).await;
-        fleet.soon("node 3 to know log time", || skews(fleet) == [Some(0); 3]).await;
+        assert_eq!(skews(fleet), [Some(0); 3]);
 
         // This entry is new when it is sent, and old when it arrives.
         fleet.network.set_link_faults(1, 3, delay(3_000));
         group.assert_writes_at(1, 0).await;
-        fleet.soon("node 3 to catch up", || fleet.replica(1, 3).unwrap().count.get() == 4).await;
+        fleet.soon("node 3 to catch up", || fleet.replica(1, 3).unwrap().count.get() == 3).await;
         fleet.network.set_link_faults(1, 3, delay(1));
         fleet.world.let_pass(ms(10_000)).await;
         assert_eq!(skews(fleet), [Some(0); 3]);

@@ -153,8 +153,7 @@ fn invitation_never_deletes_a_node_that_has_just_heard_from_a_leader() {
         for group in 1..=40 {
             let raft = host.open(group, 2).await.unwrap();
             let (commit, matched) = Default::default();
-            let mut heartbeat =
-                message(group, 2, 1, Body::Heartbeat { round: 1, commit, matched, forfeited_ms: 0 });
+            let mut heartbeat = message(group, 2, 1, Body::Heartbeat { round: 1, commit, matched, epoch: 0 });
             heartbeat.recipient.store = raft.metrics().latest().store;
             let invitation = message(
                 group,

@@ -109,7 +109,7 @@ fn write_does_not_race_with_higher_term_heartbeat() {
         let new = cluster.term(2);
         cluster.lose_all();
         let request = cluster.request();
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
         let heartbeat = Input::Receive { from: 2, message: Message::new(new, body) };
         let write = Input::Write { request, commands: vec![66].into() };
         let inputs = if write_first { [write, heartbeat] } else { [heartbeat, write] };

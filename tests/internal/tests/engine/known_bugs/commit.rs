@@ -348,7 +348,7 @@ fn follower_ignores_commit_index_beyond_matched_prefix() {
     for commit in [8, 10, 15, 90] {
         let commit = LogId::new(2, commit);
         for body in [
-            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, forfeited_ms: 0 },
+            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, epoch: 0 },
             Body::Commit { commit },
             Body::Append { prev: LogId::new(1, 7), entries: Entries::empty(), commit: commit.index },
         ] {

@@ -242,8 +242,8 @@ fn only_one_vote_is_granted_while_write_is_pending() {
 #[test]
 fn higher_term_always_clears_vote() {
     let carriers: [fn(Term) -> Body<openconsensus_internal_tests::engines::Test>; 4] = [
-        |_| Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 },
-        |_| Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
+        |_| Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
+        |_| Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, log_time: None },
         |_| Body::AppendResponse { result: AppendResult::StaleTerm },
         |_| Body::VoteRequest { kind: VoteKind::Normal, campaign: 3, last: LogId::ZERO },
     ];
@@ -474,7 +474,7 @@ fn voter_in_higher_term_rejects_stale_leader() {
         let commit = LogId::new(185, 3);
         for body in [
             Body::Append { prev: LogId::new(179, 2), entries: Entries::empty(), commit: 3 },
-            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, forfeited_ms: 0 },
+            Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, epoch: 0 },
             Body::Commit { commit },
             Body::TimeoutNow,
         ] {

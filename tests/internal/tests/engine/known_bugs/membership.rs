@@ -398,7 +398,7 @@ fn removed_node_is_notified_and_cannot_disrupt() {
             assert_eq!(request_vote(&mut cluster, 2, 3, term + 50, kind, last), Some(false));
         }
         for body in [
-            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, wall: None },
+            Body::HeartbeatResponse { round: 1, promise_ms: 0, election_timeout_ms: 0, log_time: None },
             Body::AppendResponse { result: AppendResult::StaleTerm },
             Body::AppendResponse { result: AppendResult::Matched { matched: 1 } },
             Body::ReadRequest { read: 1, by_lease: false },
@@ -701,7 +701,7 @@ fn follower_with_empty_log_rejects_bootstrap() {
     cluster.receive(
         4,
         1,
-        Message::new(2, Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, forfeited_ms: 0 }),
+        Message::new(2, Body::Heartbeat { round: 1, commit, matched: LogId::ZERO, epoch: 0 }),
     );
     let request = cluster.request();
     cluster

@@ -159,11 +159,19 @@ fn rounds_of_earlier_term_confirm_no_read() {
         let Some(Body::HeartbeatResponse { round, .. }) = msg.body() else { panic!("{msg:?}") };
         assert!(90 < *round, "the old leader ran many rounds: {round}");
         for term in [old_term, term] {
-            let body =
-                Body::HeartbeatResponse { round: *round, promise_ms: 0, election_timeout_ms: 0, wall: None };
+            let body = Body::HeartbeatResponse {
+                round: *round,
+                promise_ms: 0,
+                election_timeout_ms: 0,
+                log_time: None,
+            };
             cluster.receive(2, 3, Message::new(term, body));
-            let body =
-                Body::HeartbeatResponse { round: *round, promise_ms: 0, election_timeout_ms: 0, wall: None };
+            let body = Body::HeartbeatResponse {
+                round: *round,
+                promise_ms: 0,
+                election_timeout_ms: 0,
+                log_time: None,
+            };
             cluster.receive(2, 1, Message::new(term, body));
         }
     }
@@ -188,7 +196,7 @@ fn reads_are_never_dropped_silently() {
         reads.extend([cluster.read(1), cluster.read(3)]);
         cluster.lose_all();
         let term = cluster.term(1) + 1;
-        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, forfeited_ms: 0 };
+        let body = Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 };
         cluster.receive(1, 2, Message::new(term, body));
         assert!(!cluster.is_leader(1));
         cluster.lose_all();

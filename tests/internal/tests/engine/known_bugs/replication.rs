@@ -37,7 +37,7 @@ fn late_append_does_not_truncate() {
             1,
             Message::new(
                 2,
-                Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, forfeited_ms: 0 },
+                Body::Heartbeat { round: 1, commit: LogId::new(1, 1), matched: LogId::ZERO, epoch: 0 },
             ),
         );
         cluster.lose_all();
@@ -135,7 +135,7 @@ fn stale_suffix_is_not_committed() {
     );
     assert_eq!(cluster.committed(2), 2);
     for body in [
-        Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: LogId::new(3, 3), matched: LogId::ZERO, epoch: 0 },
         Body::Commit { commit: LogId::new(3, 3) },
         Body::Append { prev: LogId::new(1, 2), entries: Entries::empty(), commit: 3 },
     ] {
@@ -294,7 +294,7 @@ fn rejection_arriving_after_ack_is_ignored() {
     let last = cluster.metrics(1).last;
     let term = cluster.term(1);
     for body in [
-        Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, forfeited_ms: 0 },
+        Body::Heartbeat { round: 1, commit: last, matched: LogId::ZERO, epoch: 0 },
         Body::Append { prev: last, entries: Entries::empty(), commit: last.index },
     ] {
         cluster.receive(2, 1, Message::new(term, body));
