@@ -20,7 +20,9 @@ readonly REUSES=4
 # Every nth mutant of tests/tools/mutation/breaks is applied.
 readonly EVERY_BREAK=24
 # The release from which the gate `upgrade` starts.
-readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-7e23658}
+readonly PREVIOUS_RELEASE=${PREVIOUS_RELEASE:-0fd09305}
+# The last release whose messages a node rejects, so that it is upgraded by a full stop.
+readonly OLD_MESSAGES_RELEASE=7e23658
 # The gates that need speed share one optimized build.
 readonly OPTIMIZED=(--release -p openconsensus-internal-tests -p kv -p shards --test model)
 
@@ -125,10 +127,11 @@ gate_upgrade() { # Upgrades under load, and the released data that `compat` omit
   need_programs
   SUPERSEDED_DATA=1 step cargo test --workspace --test programs data:: -- --test-threads 1
   local released=$PWD/target/released/$PREVIOUS_RELEASE/target/debug
+  build_release "$OLD_MESSAGES_RELEASE" kv
+  RELEASED_KV=$PWD/target/released/$OLD_MESSAGES_RELEASE/target/debug/kv \
+    step cargo test --workspace --test programs rolling::a_full_stop -- --nocapture
   build_release "$PREVIOUS_RELEASE" kv
-  RELEASED_KV=$released/kv step cargo test --workspace --test programs rolling::a_full_stop -- --nocapture
-  # No release has today's messages, so the rolling upgrade runs from this build to itself.
-  RELEASED_KV=$KV step cargo test --workspace --test programs rolling::a_rolling -- --nocapture
+  RELEASED_KV=$released/kv step cargo test --workspace --test programs rolling::a_rolling -- --nocapture
   build_release "$PREVIOUS_RELEASE" sqlite-cluster
   RELEASED_SQLITE=$released/sqlite-cluster step cargo test --workspace --test sqlite _a_release -- --ignored
 }

@@ -180,7 +180,7 @@ fn each_acknowledged_write_is_applied_once_across_kills() {
 }
 
 #[test]
-#[ignore = "needs the program of 0.1.9 in RELEASED_SQLITE"]
+#[ignore = "needs the program of the last release in RELEASED_SQLITE"]
 fn a_full_stop_upgrades_from_a_release() {
     let released = std::env::var("RELEASED_SQLITE").expect("RELEASED_SQLITE");
     let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
@@ -251,6 +251,8 @@ fn data_of_each_release_opens_and_reaches_a_new_node() {
         ("207718a", "stopped"),
         ("207718a", "killed"),
         ("207718a", "installing"),
+        ("0fd09305", "stopped"),
+        ("0fd09305", "killed"),
     ] {
         let root = released(commit);
         let (dir, empty) = (root.path().join(name), TempDir::new().unwrap());

@@ -39,7 +39,7 @@ async fn released_directories_open_at_each_stage_of_a_conversion() {
     if let Some(root) = std::env::var_os("RECORD_OUTGROWN") {
         return record(root.as_ref()).await;
     }
-    for release in ["df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a"] {
+    for release in ["df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "0fd09305"] {
         check(release).await;
     }
 }

@@ -180,7 +180,7 @@ async fn released_backup_of_a_custom_store_is_restored() {
     if let Some(file) = std::env::var_os("RECORD_ENVELOPE") {
         return fs::write(file, in_envelope(snapshot(&Custom).await).await).unwrap();
     }
-    for release in ["df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a"] {
+    for release in ["df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "0fd09305"] {
         let file = format!("{}/tests/golden/envelope-{release}.backup", env!("CARGO_MANIFEST_DIR"));
         let bytes = fs::read(file).unwrap();
         let root = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use openconsensus_store_state::FileSnapshots;
 use crate::bank::{Bank, Model};
 use crate::stores::unpack;
 
-const RELEASES: [&str; 4] = ["5a74f3f", "d9c9af3", "207718a", "7e23658"];
+const RELEASES: [&str; 5] = ["5a74f3f", "d9c9af3", "207718a", "7e23658", "0fd09305"];
 /// The recorded snapshots cover this term.
 const TERM: u64 = 3;
 

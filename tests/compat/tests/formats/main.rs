@@ -5,6 +5,7 @@ mod byte_form;
 mod byte_transport;
 mod file_snapshots;
 mod hard_state;
+mod hosts;
 mod messages;
 mod msgpack;
 mod placement;

@@ -24,14 +24,14 @@ use crate::bank::{
 };
 use crate::msgpack::Shape;
 
-const RELEASES: [&str; 8] =
-    ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
+const RELEASES: [&str; 9] =
+    ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658", "0fd09305"];
 /// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.
 const SNAPSHOT_TERM: u64 = 3;
 /// These have a third node of each kind that stores its state once. It has no snapshot, and crashed too.
-const RELEASES_THAT_FLUSH: [&str; 5] = ["4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
+const RELEASES_THAT_FLUSH: [&str; 6] = ["4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658", "0fd09305"];
 /// After this term, that node flushed its state, purged its log and removed its snapshot.
 const FLUSH_TERM: u64 = 4;
 
@@ -245,11 +245,11 @@ fn check<L: RaftLogStorage<Bank>, M: Machine>(name: &str, flushed: u64, open: im
     }
 }
 
-fn identity() -> Identity {
+pub(crate) fn identity() -> Identity {
     Identity::new("bank", 1)
 }
 
-fn wal() -> WalOptions {
+pub(crate) fn wal() -> WalOptions {
     WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() }
 }
 
@@ -258,7 +258,7 @@ fn redb() -> openconsensus_redb::Options {
     openconsensus_redb::Options { state_sync_idle_ms: 1 << 40, ..Default::default() }
 }
 
-fn redb_stores(path: &Path) -> openconsensus_redb::StoresBuilder<MessagePackCodec> {
+pub(crate) fn redb_stores(path: &Path) -> openconsensus_redb::StoresBuilder<MessagePackCodec> {
     openconsensus_redb::StoresBuilder::with_codec(path, &identity(), MessagePackCodec).options(redb())
 }
 
@@ -294,7 +294,7 @@ fn open_snapshot_store<S: State<Command = Command, Response = Response>>(
 }
 
 #[test]
-fn the_snapshot_store_of_format_1_opens_intact() {
+fn the_snapshot_store_of_formats_1_and_2_opens_intact() {
     check("snapshot-store", SNAPSHOT_TERM, open_snapshot_store::<Ledger>);
 }
 

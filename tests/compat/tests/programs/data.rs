@@ -2,23 +2,28 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::program::{ACQUIRE, DEADLINE, Program, SMALL, golden, until};
 
 /// The addresses that `record-data` stored in the memberships.
 const ADDRESSES: [&str; 3] = ["127.0.0.1:19471", "127.0.0.1:19472", "127.0.0.1:19473"];
 const ADDRESS: &str = ADDRESSES[0];
+/// That of the node which autopilot has removed.
+const EVICTED: &str = "127.0.0.1:19475";
 /// A single host holds no elections, and a short timeout shortens its start wait.
 const SINGLE_HOST: &str = "1 --election-timeout-ms 150";
 /// Oldest first.
-const RELEASES: [&str; 9] =
-    ["ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658"];
-/// The next release has all formats and kinds of directories of these, so the default tier omits these.
-const SUPERSEDED: [&str; 2] = ["d9c9af3", "207718a"];
+const RELEASES: [&str; 10] = [
+    "ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658",
+    "0fd09305",
+];
+/// The releases before and after these have all their formats and kinds of directories, so the default tier omits these.
+const SUPERSEDED: [&str; 3] = ["d9c9af3", "207718a", "7e23658"];
 
 /// The releases from `first` on: the superseded ones if `SUPERSEDED_DATA` is set, and otherwise the rest.
 fn since(first: &str) -> impl Iterator<Item = &'static str> {
@@ -143,6 +148,43 @@ async fn a_released_history_conflict_keeps_its_node_stopped_and_recoverable() {
         assert_does_not_start(&kv, "kv-conflict", &serve, "conflicting histories").await;
         kv.run(&format!("recover kv-conflict --yes --address {ADDRESS} --data-dir recovered")).await;
         check(&kv, "recovered", SMALL, "--endpoints", &expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_released_history_of_subscriptions_is_served() {
+    for release in since("0fd09305") {
+        let (directory, _) = unpack(release);
+        let lease = Program::from_env("LEASE", directory.path());
+        let mut server = lease.serve("lease-sigterm", &format!("--id 1 --listen {ADDRESS} {SMALL}")).await;
+        let mut subscribe = lease.command(&format!("subscribe --after 0 --endpoints {ADDRESS}"));
+        let mut subscriber = subscribe.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(subscriber.stdout.take().unwrap()).lines();
+        for expected in fs::read_to_string(directory.path().join("lease-subscription.txt")).unwrap().lines() {
+            let line = tokio::time::timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap();
+            assert_eq!(line.as_deref(), Some(expected));
+        }
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_a_released_autopilot_has_removed_returns() {
+    for release in since("0fd09305") {
+        let (directory, expected) = unpack(release);
+        let (kv, peers) = (&Program::from_env("KV", directory.path()), ADDRESSES.join(","));
+        let serve = async |(number, address): (u64, &str)| {
+            let args = format!("--listen {address} --peers {peers} --election-timeout-ms 1000 {SMALL}");
+            kv.serve(&format!("kv-autopilot-{number}"), &args).await
+        };
+        let nodes = (1..).zip(ADDRESSES.into_iter().chain([EVICTED]));
+        let _servers = futures::future::join_all(nodes.map(serve)).await;
+        until("the removed node to have the pairs again", async || {
+            let members = kv.try_run(&format!("member list --endpoints {peers}")).await?;
+            let pairs = kv.try_run(&format!("scan --local --limit 1000 --endpoints {EVICTED}")).await?;
+            (members.contains(EVICTED) && pairs == expected).then_some(()).ok_or(members)
+        })
+        .await;
     }
 }
 

@@ -166,7 +166,7 @@ fn every_rust_file_has_a_module_comment() {
     fn rule(source: &Source, found: &mut Findings) {
         // `include!` allows no inner doc comment.
         let comment = if source.path == "network-grpc/src/modules.rs" { "// " } else { "//! " };
-        let is_frozen_listing = source.path.starts_with("tests/compat/documented/7e23658/");
+        let is_frozen_listing = source.path.starts_with("tests/compat/documented/0fd09305/");
         if source.is_rust() && !is_frozen_listing && !source.text.starts_with(comment) {
             found.add(1, "begins without a `//!` line that says what the file is for");
         }

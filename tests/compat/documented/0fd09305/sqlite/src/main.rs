@@ -9,7 +9,7 @@ use openconsensus::{
 use sqlite_cluster::http::{Http, serve};
 use sqlite_cluster::{App, Codec, Put, log::Log, state::State};
 
-const USAGE: &str = "usage: sqlite-cluster ID ADDRESS DIRECTORY [import]";
+const USAGE: &str = "usage: sqlite-cluster ID ADDRESS DIRECTORY [import | --insecure]";
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<()> {
@@ -18,7 +18,8 @@ pub(crate) async fn main() -> Result<()> {
     let [id, address, dir, rest @ ..] = &args[..] else { bail!(USAGE) };
     let id = id.parse().context("ID must be a number")?;
     match rest {
-        [] => run(id, address, dir.as_ref()).await,
+        [] => run(id, address, dir.as_ref(), false).await,
+        [word] if word == "--insecure" => run(id, address, dir.as_ref(), true).await,
         [word] if word == "import" => import(id, address, dir.as_ref()).await,
         _ => bail!(USAGE),
     }
@@ -33,8 +34,12 @@ async fn import(id: u64, address: &str, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn run(id: u64, address: &str, dir: &Path) -> Result<()> {
+async fn run(id: u64, address: &str, dir: &Path, is_insecure: bool) -> Result<()> {
     let listener = tokio::net::TcpListener::bind(address).await.context(format!("cannot bind {address}"))?;
+    ensure!(
+        is_insecure || listener.local_addr()?.ip().is_loopback(),
+        "any machine that reaches {address} could act as a node: use 127.0.0.1, or --insecure on a trusted network"
+    );
     let log = Log::open(dir)?;
     let mut state = State::open(dir)?;
     if state.applied_state().await?.last_applied.index == 0 && state.has_rows().await? {

@@ -1,5 +1,4 @@
-use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
+use std::{collections::BTreeMap, collections::HashMap, time::Duration};
 
 use openconsensus::{Config, InitializeError, MessagePackCodec, Raft, Stamp, TokioRuntime};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
@@ -18,9 +17,9 @@ impl State for Map {
     }
 }
 
-#[tokio::main(flavor = "current_thread")] // only so that all three nodes stop at once
+#[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init(); // a call that waits logs the cause
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(LevelFilter::WARN).init();
     let port: u64 = std::env::args().nth(1).map_or(Ok(7420), |port| port.parse())?;
     let nodes: BTreeMap<u64, _> = [1, 2, 3].map(|id| (id, format!("127.0.0.1:{}", port + id))).into();
     let mut running = Vec::new();
@@ -36,12 +35,14 @@ async fn main() -> anyhow::Result<()> {
         Ok(()) | Err(InitializeError::AlreadyInitialized { .. }) => {}
         result => result?,
     }
-    let session = running[1].0.session(); // on any node; retries a write, and applies it exactly once
-    let command = ("hello".into(), "world".into());
+    let (session, command) = (running[1].0.session(), ("hello".into(), "world".into())); // on any node
     println!("replaced {:?}", tokio::time::timeout(Duration::from_secs(10), session.write(&command)).await??);
     for (raft, reader, _serving) in &running {
         raft.read().await?; // makes the next read linearizable
         println!("node {} reads {:?}", raft.id(), reader.read(|map| map.0.get("hello").cloned())?);
+    }
+    for (raft, _, _serving) in running {
+        raft.leave().await.ok(); // saves the state; the nodes that still run warn that it is gone
     }
     Ok(())
 }

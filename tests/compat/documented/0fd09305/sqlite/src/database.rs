@@ -9,7 +9,8 @@ use rusqlite::{Connection, OptionalExtension, TransactionBehavior};
 
 use crate::{App, Codec, view::View};
 
-/// Every commit and checkpoint is fsynced.
+/// Every commit and checkpoint is fsynced. Keep that: `view.rs` ignores a failed checkpoint, which can lose commits
+/// with `synchronous = NORMAL`.
 pub(crate) const FSYNCS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;";
 /// The checkpoint fsyncs what a killed process has left. The limit shrinks the WAL after a long read.
 const SETUP: &str = "
@@ -54,6 +55,9 @@ impl Database {
     }
 
     /// Makes all commits durable. Each is in the WAL, or a checkpoint has fsynced it.
+    ///
+    /// It calls the operating system itself. A dummy write would not force an fsync: if an `UPDATE` leaves its row
+    /// unchanged, SQLite writes nothing, and skips the fsync.
     pub(crate) fn fsync(&self) -> BoxFuture<'static, io::Result<()>> {
         let path = self.path.clone();
         self.call(move |_| Ok(sync_wal(&path)?))
@@ -87,6 +91,14 @@ impl Database {
 pub(crate) fn connect(path: &Path, setup: &str) -> Result<Connection> {
     // In an older SQLite, a checkpoint that races with another connection can corrupt the database.
     anyhow::ensure!(3_051_003 <= rusqlite::version_number(), "SQLite 3.51.3 or later is required");
+    // SQLite would follow the umask. It gives the WAL and the journal the mode of this file.
+    let mut options = fs::File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    match options.write(true).create_new(true).open(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
+        created => drop(created),
+    }
     let connection = Connection::open(path)?;
     connection.execute_batch(setup)?;
     Ok(connection)

@@ -1,3 +1,5 @@
+//! The log passes its suite.
+
 use std::{io, path::Path};
 
 use openconsensus_tests::conformance::{OnDisk, OpenLog, check_log_storage};

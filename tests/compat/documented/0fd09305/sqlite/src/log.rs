@@ -14,7 +14,7 @@ use crate::{App, Codec};
 pub struct Log(Database);
 
 impl Log {
-    /// Opens or creates the log in `dir`.
+    /// Opens or creates the log in `dir`, which must exist.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let tables = "CREATE TABLE IF NOT EXISTS entries (idx INTEGER PRIMARY KEY, bytes BLOB)";
         // The exclusive lock keeps a second process out.

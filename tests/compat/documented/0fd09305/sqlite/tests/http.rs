@@ -1,3 +1,5 @@
+//! The transport passes its suite, and so does a cluster on all three parts.
+
 use std::sync::Arc;
 
 use openconsensus::{ByteNetwork, Receiver, TokioRuntime};

@@ -1,3 +1,5 @@
+//! The state machine passes its suite.
+
 use std::io;
 
 use openconsensus_tests::conformance::{OnDisk, OpenStateMachine, check_state_machine};
