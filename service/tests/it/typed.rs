@@ -3,6 +3,7 @@
 mod crowds;
 mod failover;
 mod merging;
+mod oversized;
 mod payloads;
 mod pipelining;
 mod shedding;
