@@ -93,6 +93,12 @@ settings! {
         /// How many entries that the snapshot covers are retained for lagging peers.
         #[default(10_000)]
         pub log_keep_entries: u64,
+        /// How often the leader [compares the replicas](crate::guide::failures#comparing-replicas), and 0 disables that. `None` means an
+        /// hour on a supplied store that digests values rather than bytes, and otherwise never. A [`Host`](crate::Host) compares only the
+        /// groups that have changed.
+        #[default(None)]
+        #[allowed(0..=NUMBER_MAX, "use 0 to disable it")]
+        pub compare_interval_ms: Option<u64>,
         /// Advanced settings.
         #[default(Tuning::default())]
         pub tuning: Tuning,

@@ -369,6 +369,7 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     /// `apply`. Called for [`Raft::compare_replicas`](crate::Raft::compare_replicas).
     ///
     /// Equal states must have equal digests, however they came about. Omit the session rows, and anything that is local to the node.
+    /// Set [`compare_interval_ms`](crate::Config::compare_interval_ms) to have them compared periodically.
     /// The future may be dropped, and its error does not stop the node.
     ///
     /// The default returns [`Unsupported`](io::ErrorKind::Unsupported). A wrapper must forward it.

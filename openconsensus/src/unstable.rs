@@ -56,6 +56,12 @@ pub fn avoiding_replay<C: TypeConfig>(sessions: Sessions<C>) -> Sessions<C> {
     sessions.avoiding_replay()
 }
 
+/// Says that the state machine digests values, so that its replicas are compared by default. Every wrapper passes on the sessions.
+pub fn digesting_values<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
+    sessions.digests_values = true;
+    sessions
+}
+
 /// As `==`, with `same` for the responses.
 pub fn sessions_eq_by<C: TypeConfig>(
     one: &Sessions<C>,

@@ -24,4 +24,5 @@ pub use crate::message::{
     InstallSnapshotResponse, Message, Quiesce, ReceivedSnapshot, Route, SnapshotPart, Speed,
     TransferRejection, TransferStatus, VoteKind, VoterClock, WriteRejection, WriteResult,
 };
+pub use crate::types::compare::Layouts;
 pub use crate::types::{HostIdentity, NodeIdentity, Recipient, SessionCommand};

@@ -3,7 +3,6 @@
 mod access;
 mod alone;
 mod builder;
-mod compare;
 pub(crate) mod discovery;
 mod disk_full;
 mod exposition;

@@ -73,9 +73,7 @@ use std::marker::PhantomData;
 use std::path::Path;
 
 use futures::executor::block_on;
-use openconsensus::{
-    AppliedState, Index, LogId, MessagePackCodec, RaftStateMachine, StateDigest, TypeConfig,
-};
+use openconsensus::{AppliedState, Index, LogId, MessagePackCodec, RaftStateMachine, TypeConfig};
 use openconsensus_snapshot_store::{Options, State, StateReader};
 use openconsensus_store_common::{About, files, invalid_data};
 use openconsensus_store_state::conversion::Conversion;
@@ -219,8 +217,9 @@ fn check_schema<S: State, C: TypeConfig>() -> io::Result<()> {
 /// A node that joins later may replay the whole log onto empty tables, so those must stand for the initial state.
 fn check_initial_state<S: State, T: Target<S>>(mut scratch: T::StateMachine) -> io::Result<()> {
     let applied = AppliedState { last_applied: LogId::new(1, 1), ..AppliedState::default() };
+    let empty = block_on(scratch.state_digest())?;
     T::import(&mut scratch, Import { applied, sessions: Vec::new(), state: None })?;
-    if block_on(scratch.state_digest())? == StateDigest::default() {
+    if block_on(scratch.state_digest())? == empty {
         return Ok(());
     }
     Err(io::Error::other(

@@ -84,6 +84,10 @@ pub(crate) struct Replica<C: TypeConfig> {
     publisher: Publisher<C>,
     peers: Peers<C>,
     comparisons: Option<Box<Comparisons<C>>>,
+    /// How many this node has led.
+    comparisons_led: u32,
+    /// When the wait for the next periodic comparison began. On a host, only a change of the state begins it.
+    uncompared_since: Option<Instant>,
     /// The next timeout of the engine or of a client.
     timeout: Option<Instant>,
     /// The value of `Round::clock_jumps` at the previous visit. `None` before the first.
@@ -137,7 +141,7 @@ impl<C: TypeConfig> Replica<C> {
     ) -> Self {
         let now = shared.clock.now();
         let presence = context.as_ref().map(Presence::new);
-        if engine.has_diverged() {
+        if engine.has_verdict() {
             *lock(&shared.has_diverged) = Some(true);
             shared.is_state_suspect.store(true, Ordering::SeqCst);
         }
@@ -157,6 +161,8 @@ impl<C: TypeConfig> Replica<C> {
             publisher: Publisher::new(now, &engine, shared.watch.interest()),
             peers: Peers::new(engine.membership_at().clone()),
             comparisons: None,
+            comparisons_led: 0,
+            uncompared_since: None,
             timeout: Some(now),
             clock_jumps: None,
             has_deferred: false,

@@ -86,6 +86,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) is_witness: bool,
     /// See [`RaftStateMachine::avoids_replay`](crate::RaftStateMachine::avoids_replay). Set before the node has a handle.
     pub(crate) avoids_replay: AtomicBool,
+    /// See [`digesting_values`](crate::unstable::digesting_values). Set before the node has a handle.
+    pub(crate) digests_values: AtomicBool,
     /// The application has asked for a graceful stop.
     pub(crate) is_leaving: AtomicBool,
     pub(crate) admission: Admission<C>,
@@ -152,6 +154,7 @@ impl<C: TypeConfig> Shared<C> {
             stores_sessions,
             is_witness,
             avoids_replay: AtomicBool::new(false),
+            digests_values: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             admission,
             applying: Applying::default(),

@@ -183,6 +183,7 @@ async fn start<C: TypeConfig>(
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
     avoid_replay(&state_machine, sessions.as_ref(), &mut engine, &shared);
     shared.applied_time_ms.store(applied.time.as_millis(), Ordering::Release);
+    shared.digests_values.store(sessions.as_ref().is_some_and(|it| it.digests_values), Ordering::Relaxed);
     publish_fault(&engine, &shared, now);
     let catch_up = catch_up(cached.log.clone());
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;

@@ -101,7 +101,7 @@
 //!
 //! * Admission limits and their timeouts. The engine ignores these settings of [`Config`](crate::Config):
 //!   `command_bytes_max`, `receive_bytes_max`, `write_outcome_timeout_ms`, `metrics_interval_ms`,
-//!   `load_control`, `follower_batching_ms`,
+//!   `load_control`, `follower_batching_ms`, `compare_interval_ms`,
 //!   `snapshot_progress_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
 //!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine, and
 //!   how long a peer may take to install a snapshot.

@@ -119,8 +119,8 @@ pub struct Engine<C: TypeConfig> {
     logged_rejected_sender: Option<Box<(RejectedSender<C>, Instant)>>,
     /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store since.
     is_loss_revealed: bool,
-    /// The term in which a comparison has found this follower to differ, but no majority.
-    disputed_in: Option<Term>,
+    /// See [`HardState::disputed_at`].
+    disputed_at: Option<Index>,
     /// Replies that wait for a write to become durable.
     held_replies: Vec<HeldReply<C>>,
     /// The latest id given to a campaign, log read, snapshot or forwarded request. Ids expose stale responses.
@@ -166,7 +166,7 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, claimed_by, promise_ms, contradicted_at, conflict, diverged_at,
+    value: store, term, claimed_by, promise_ms, contradicted_at, conflict, diverged_at, disputed_at,
         last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     deadline: pause_yields_at;
@@ -177,7 +177,7 @@ fingerprint! { Engine<C> {
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
     // The stall timeout only delays a step-down. Timestamps affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, disputed_in, lone_bootstraps,
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, lone_bootstraps,
         rations_catch_up, always_forwards, stall_timeout, clock
 } }
 
@@ -283,7 +283,7 @@ impl<C: TypeConfig> Engine<C> {
             rejected_sender: None,
             logged_rejected_sender: None,
             is_loss_revealed: false,
-            disputed_in: None,
+            disputed_at: recovered.hard_state.disputed_at,
             held_replies: Vec::new(),
             timers: Timers::default(),
             rng,
@@ -448,7 +448,7 @@ impl<C: TypeConfig> Engine<C> {
             clock_offset_ms,
             clock_epoch,
             superseded_by: ClusterId::NONE,
-            disputed_at: None,
+            disputed_at: self.disputed_at,
         }
     }
 

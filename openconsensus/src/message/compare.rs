@@ -1,7 +1,7 @@
 //! The messages of a replica comparison.
 
 use crate::types::Index;
-use crate::types::compare::StateDigest;
+use crate::types::compare::{Layouts, StateDigest};
 
 /// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the engine ignores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -12,19 +12,22 @@ pub enum Compare {
     Poll,
     /// The leader asks for a digest of the state at `index`. It replaces any request with a lower number.
     Request {
-        /// Numbers the requests of one leader, from 1.
+        /// Above 0, and grows with each request of one leader.
         number: u64,
         /// The last entry that the state must contain.
         index: Index,
     },
     /// A member's response to a poll, a request or a verdict.
     Status {
-        /// Its latest request of the current term, or 0.
+        /// The request of the current term that it holds, or 0.
         number: u64,
         /// The newest schema version that it supports.
         schema: u32,
         /// The progress of that request.
         status: DigestStatus,
+        /// Those of its digest.
+        #[cfg_attr(feature = "serde", serde(default))]
+        layouts: Box<Layouts>,
     },
     /// The leader reports whether the member has the state of the majority.
     Verdict {

@@ -55,8 +55,8 @@ pub enum HealthFault {
     SnapshotStalled,
     /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
     InstallStalled,
-    /// A [comparison](crate::guide::failures#when-replicas-differ) has found its state to differ, so it serves no reads. Its leader
-    /// sees this only if a majority has another state.
+    /// A [comparison](crate::guide::failures#when-replicas-differ) has found its state to differ, so it serves no clients. If no
+    /// state has a majority, every replica has this fault, and the leader still serves.
     Diverged,
     /// It is the only voter of its cluster, and another cluster has called it as a member within ten maximum election timeouts. It may
     /// have lost its disk, and bootstrapped while it was cut off. It serves on, because the other cluster may be a retired one.

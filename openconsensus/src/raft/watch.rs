@@ -67,7 +67,7 @@ impl<C: TypeConfig> MetricsWatch<C> {
 
     /// Whether this node was among the [diverged](crate::Comparison::diverged) ones when it was last
     /// [compared](crate::Raft::compare_replicas). `None` if no comparison has shown that either way since the node started, or since
-    /// [`clear_divergence`](crate::Raft::clear_divergence). The verdict of a majority that it has diverged survives a restart.
+    /// [`clear_divergence`](crate::Raft::clear_divergence). `Some(true)` survives a restart.
     pub fn has_diverged(&self) -> Option<bool> {
         *lock(&self.has_diverged)
     }

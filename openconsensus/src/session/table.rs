@@ -49,6 +49,8 @@ pub struct Sessions<C: TypeConfig> {
     pub(crate) is_of_witness: bool,
     /// Not replicated: see [`avoiding_replay`](Self::avoiding_replay).
     pub(crate) avoids_replay: bool,
+    /// Not replicated: see [`digesting_values`](crate::unstable::digesting_values).
+    pub(crate) digests_values: bool,
 }
 
 type SessionMap<R> = IdMap<SessionId, Session<R>>;
@@ -124,6 +126,7 @@ impl<C: TypeConfig> Default for Sessions<C> {
             batches: 0,
             is_of_witness: false,
             avoids_replay: false,
+            digests_values: false,
         }
     }
 }

@@ -11,7 +11,7 @@ use super::ids::Index;
 use super::membership::Membership;
 use super::type_config::TypeConfig;
 
-pub use digest::StateDigest;
+pub use digest::{Layouts, StateDigest};
 
 /// The states of all members at one log index. See [`Raft::compare_replicas`](crate::Raft::compare_replicas).
 ///
@@ -128,6 +128,9 @@ pub enum NoDigest {
     /// Its state machine returned this error.
     #[error("it cannot compute its digest: {0}")]
     Failed(String),
+    /// Its digest differs from the leader's, but so do the fields of its state's types, or only one of the two digests decoded values.
+    #[error("its state has other types than the leader's; compare again after the upgrade")]
+    OtherTypes,
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub struct HardState<C: TypeConfig> {
     /// An entry by which a leader of this cluster has shown that their histories conflict. A sole voter then never starts again. Any other
     /// node installs no snapshot, until it leads or a leader proves to have its committed entries.
     pub contradicted_at: Option<LogId>,
-    /// The index at which a majority found that this replica's state differs.
+    /// The index at which this replica's state differed from the majority's, or with `disputed_at` lost to the leader's.
     pub diverged_at: Option<Index>,
     /// This node's wall clock minus [log time](crate::guide::reads#log-time), from which it estimates log time after a restart. It
     /// exceeds any real offset while the node has no estimate.

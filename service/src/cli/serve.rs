@@ -114,9 +114,9 @@ pub struct ServeArgs<P: Service> {
     /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port
     #[arg(long)]
     expose_monitoring: bool,
-    /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state
-    #[arg(long, default_value_t = plan::COMPARE_INTERVAL.as_secs(), value_name = "SECONDS")]
-    compare_interval_seconds: u64,
+    /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state [default: 3600]
+    #[arg(long, value_name = "SECONDS")]
+    compare_interval_seconds: Option<u64>,
     /// Print the line that begins with `ready` as JSON
     #[arg(long)]
     json: bool,
@@ -178,8 +178,10 @@ impl<P: Service> ServeArgs<P> {
             .disk_reserve_bytes(self.disk_reserve_bytes)
             .client_connections_max(self.client_connections)
             .request_bytes_max(self.request_bytes)
-            .compare_interval(Duration::from_secs(self.compare_interval_seconds))
             .peer_addresses(self.peer_via.clone().unwrap_or_default().0);
+        if let Some(seconds) = self.compare_interval_seconds {
+            builder = builder.compare_interval(Duration::from_secs(seconds));
+        }
         if let Some(id) = self.id {
             builder = builder.id(id);
         }

@@ -225,9 +225,9 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Sets how often the leader compares the replicas. The default is an hour, and zero disables it.
+    /// Sets how often the leader compares the replicas. The default is that of the [`config`](Self::config), or else an hour. Zero disables it.
     pub fn compare_interval(mut self, interval: Duration) -> Self {
-        self.plan.compare_interval = interval;
+        self.plan.compare_interval = Some(interval);
         self
     }
 

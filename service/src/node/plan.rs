@@ -21,7 +21,7 @@ use crate::tls::{self, Tls};
 pub(crate) const DISK_RESERVE_BYTES: u64 = 256 << 20;
 pub(crate) const CLIENT_CONNECTIONS: u64 = 1000;
 pub(crate) const REQUEST_BYTES: u64 = 256 << 20;
-pub(crate) const COMPARE_INTERVAL: Duration = Duration::from_secs(3600);
+const COMPARE_INTERVAL_MS: u64 = 3_600_000;
 
 /// An empty file that exists while a node creates its stores. It shows that the directory was accepted, whatever else is in it.
 pub(crate) const FIRST_START: &str = "first-start";
@@ -95,7 +95,7 @@ pub(crate) struct Plan {
     pub(crate) exposes_monitoring: bool,
     pub(crate) metrics: Option<String>,
     pub(crate) dashboard: Option<String>,
-    pub(super) compare_interval: Duration,
+    pub(super) compare_interval: Option<Duration>,
     pub(crate) is_witness: bool,
     pub(crate) zone: Option<String>,
     pub(crate) compresses: bool,
@@ -132,7 +132,7 @@ impl Plan {
             exposes_monitoring: false,
             metrics: None,
             dashboard: None,
-            compare_interval: COMPARE_INTERVAL,
+            compare_interval: None,
             is_witness: false,
             zone: None,
             compresses: false,
@@ -156,6 +156,8 @@ impl Plan {
     pub(super) fn raft_config(&self) -> Config {
         let mut config = self.config.clone();
         config.snapshot_policy = self.snapshot_policy.unwrap_or(config.snapshot_policy);
+        let interval_ms = self.compare_interval.map(|interval| interval.as_millis().min(1 << 40) as u64);
+        config.compare_interval_ms = interval_ms.or(config.compare_interval_ms).or(Some(COMPARE_INTERVAL_MS));
         config.tuning.log_hold_bytes_max = self.log_hold_bytes.or(config.tuning.log_hold_bytes_max);
         config.tuning.slow_leader_transfer &= !self.keeps_slow_leader;
         config.unstable.priorities_by_address =

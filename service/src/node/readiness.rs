@@ -80,7 +80,9 @@ pub(super) async fn check_ready(
         return Err(format!("the node has stopped: {fatal}"));
     }
     discovery.gate().check()?;
-    if let Some(fault @ HealthFault::Diverged) = raft.health().own().fault {
+    if let Some(fault @ HealthFault::Diverged) = raft.health().own().fault
+        && !is_current(raft).await
+    {
         return Err(format!("the node serves no reads: {fault}"));
     }
     let deadline = Instant::now() + READY_TIMEOUT;

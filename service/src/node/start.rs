@@ -23,8 +23,8 @@ use super::ports::{self, Ports};
 use super::readiness::Health;
 use super::usage::Usage;
 use super::{
-    Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, alone, compare, disk_full,
-    fencing, initialize, leader, moved, priorities, retired, stores, witness, zone,
+    Node, NodeBuilder, NodeHandle, Running, Service, Supervisor, Tasks, access, alone, disk_full, fencing,
+    initialize, leader, moved, priorities, retired, stores, witness, zone,
 };
 use crate::grpc::add_standard_services;
 use crate::http::{Port, Telling};
@@ -282,7 +282,6 @@ fn spawn_tasks(
         tasks.spawn(recorded.map(move |()| discovery.on_zone_recorded()).map(Ok));
     }
     tasks.spawn(disk_full::report(raft.clone(), info.reserve.clone()).map(Ok));
-    tasks.spawn(compare::every(plan.compare_interval, raft.clone()).map(|never| match never {}));
 }
 
 #[cfg(feature = "dashboard")]

@@ -124,6 +124,7 @@ impl<C: NodeTypes> Survivor<C> {
     /// Its log after the replay of the witnesses.
     pub(super) fn replayed_log(&self) -> LogState<C> {
         let mut log = if self.is_witness { LogState::default() } else { self.log.clone() };
+        log.hard_state.store = self.log.hard_state.store;
         for (_, witness) in &self.replays {
             log.last = witness.last;
             log.hard_state.commit =

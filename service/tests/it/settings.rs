@@ -84,6 +84,7 @@ fn serve_has_the_documented_flags_and_variables() {
     }
     // These flags have no defaults of their own.
     code.insert("--snapshot-policy".into(), fields(&Config::default())["snapshot_policy"].clone());
+    code.insert("--compare-interval-seconds".into(), "3600".into());
     let autopilot = fields(&Autopilot::new(3).unwrap());
     for time in ["stable", "dead"] {
         let seconds = autopilot[&format!("{time}_time")].trim_end_matches('s');

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Deref;
 
 use openconsensus::{ApplyBatch, TypeConfig};
-use openconsensus_store_state::BoxError;
+use openconsensus_store_state::{BoxError, RowDigest};
 
 use crate::keys::Table;
 use crate::tables::Tables;
@@ -33,6 +33,11 @@ pub trait Application<C: TypeConfig>: Send + 'static {
         transaction: &mut Transaction<'_>,
         batch: &ApplyBatch<C>,
     ) -> Result<Vec<C::Response>, BoxError>;
+
+    /// Has [comparisons](openconsensus::guide::failures#what-is-compared) digest decoded rows rather than their bytes.
+    fn row_digest(&self) -> Option<RowDigest> {
+        None
+    }
 }
 
 /// The atomic change that one batch makes. It dereferences to [`Tables`], whose reads see its own writes. All its writes stay in memory

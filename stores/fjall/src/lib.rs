@@ -96,7 +96,7 @@ pub use fjall::Slice;
 pub use keys::{KEY_BYTES_MAX, Table, VALUE_BYTES_MAX};
 pub use open::{Stores, open, open_with};
 pub use openconsensus_store_common::{Identity, OpenError};
-pub use openconsensus_store_state::{Backup, BoxError, SendConfig, StoredConfig};
+pub use openconsensus_store_state::{Backup, BoxError, RowDigest, SendConfig, StoredConfig};
 pub use options::Options;
 pub use reader::{StateReader, StateView};
 pub use rows::Rows;

@@ -165,8 +165,10 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         self.thread.run_job("digest", |state| {
-            let view = state.capture_view();
-            Ok(move |is_wanted: &dyn Fn() -> bool| view.run(is_wanted, content::digest))
+            let (view, rows) = (state.capture_view(), state.application.row_digest());
+            Ok(move |is_wanted: &dyn Fn() -> bool| {
+                view.run(is_wanted, |tables, is_wanted| content::digest(tables, rows, is_wanted))
+            })
         })
     }
 

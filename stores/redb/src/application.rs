@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::ops::Bound;
 
 use openconsensus::{ApplyBatch, GroupId, TypeConfig};
-use openconsensus_store_state::{BoxError, misuse};
+use openconsensus_store_state::{BoxError, RowDigest, misuse};
 use redb::{
     CursorError, Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, TableHandle, Value,
     WriteTransaction,
@@ -84,6 +84,11 @@ pub trait Application<C: TypeConfig>: Send + 'static {
         transaction: &Transaction<'_>,
         batch: &ApplyBatch<C>,
     ) -> Result<Vec<C::Response>, BoxError>;
+
+    /// Has [comparisons](openconsensus::guide::failures#what-is-compared) digest decoded rows rather than their bytes.
+    fn row_digest(&self) -> Option<RowDigest> {
+        None
+    }
 }
 
 /// Applies a batch, and checks the number of responses.

@@ -82,7 +82,7 @@ pub use groups::{GroupStateMachine, GroupsOptions, RedbGroups};
 pub use log::{RedbLog, RedbLogReader};
 pub use open::{Stores, StoresBuilder};
 pub use openconsensus_store_common::{Identity, OpenError};
-pub use openconsensus_store_state::{Backup, BoxError, SendConfig, StoredConfig};
+pub use openconsensus_store_state::{Backup, BoxError, RowDigest, SendConfig, StoredConfig};
 pub use options::Options;
 pub use reader::{StateReader, StateView};
 /// The database below, whose table types applications use.

@@ -1,7 +1,7 @@
 //! `Application`: what a user writes to replicate a database.
 
 use openconsensus::{ApplyBatch, TypeConfig};
-use openconsensus_store_state::{BoxError, SendConfig};
+use openconsensus_store_state::{BoxError, RowDigest, SendConfig};
 use rocksdb::{DBWithThreadMode, Options, SingleThreaded};
 
 use crate::reader::StateView;
@@ -82,4 +82,9 @@ pub trait Application<C: TypeConfig>: Send + 'static {
         transaction: &Transaction<'_>,
         batch: &ApplyBatch<C>,
     ) -> Result<Vec<C::Response>, BoxError>;
+
+    /// Has [comparisons](openconsensus::guide::failures#what-is-compared) digest decoded rows rather than their bytes.
+    fn row_digest(&self) -> Option<RowDigest> {
+        None
+    }
 }

@@ -79,7 +79,7 @@ pub use application::{Application, Db};
 pub use import::import_database;
 pub use open::{Stores, open, open_with};
 pub use openconsensus_store_common::{Identity, OpenError};
-pub use openconsensus_store_state::{Backup, BoxError, SendConfig, StoredConfig};
+pub use openconsensus_store_state::{Backup, BoxError, RowDigest, SendConfig, StoredConfig};
 pub use openconsensus_wal::WalOptions;
 pub use reader::{StateReader, StateView};
 pub use rocksdb;

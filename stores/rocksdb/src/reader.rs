@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use openconsensus::{AppliedState, Sessions, StateDigest};
 use openconsensus_store_common::invalid_data;
+use openconsensus_store_state::snapshot::content::{RowDigest, TableDigest};
 use openconsensus_store_state::{BoxError, Codec, SendConfig, misuse};
 use rocksdb::{
     AsColumnFamilyRef, ColumnFamily, DEFAULT_COLUMN_FAMILY_NAME, Direction, IteratorMode,
@@ -151,18 +152,19 @@ impl<'a, C: SendConfig> StateView<'a, C> {
         }))
     }
 
-    pub(crate) fn digest(&self, is_wanted: impl Fn() -> bool) -> io::Result<StateDigest> {
-        let mut digest = StateDigest::default();
+    pub(crate) fn digest(
+        &self,
+        row_digest: Option<RowDigest>,
+        is_wanted: impl Fn() -> bool,
+    ) -> io::Result<StateDigest> {
+        let mut digest = TableDigest::decoding(row_digest, &is_wanted)?;
         for name in self.database.schema.families.keys() {
             for row in self.iterator_cf_opt(self.cf(name)?, full_scan(), IteratorMode::Start) {
                 let (key, value) = row.map_err(into_io)?;
-                digest.add_row(&[name.as_bytes(), &key, &value]);
-                if !is_wanted() {
-                    return Err(io::Error::other("the digest was cancelled"));
-                }
+                digest.pair(name, &key, &value)?;
             }
         }
-        Ok(digest)
+        Ok(digest.finish())
     }
 }
 

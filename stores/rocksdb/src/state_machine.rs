@@ -12,6 +12,7 @@ use openconsensus_store_common::room::check_room;
 use openconsensus_store_common::watch::Watcher;
 use openconsensus_store_common::worker::{Worker, run_aside};
 use openconsensus_store_common::{About, Identity, OpenError, invalid_data};
+use openconsensus_store_state::snapshot::content::with_row_digest;
 use openconsensus_store_state::{CopyTarget, FileSnapshots, SendConfig};
 
 use crate::application::Application;
@@ -91,7 +92,11 @@ impl<C: SendConfig> RaftStateMachine<C> for RocksStateMachine<C> {
     }
 
     async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
-        self.worker.handle().call(|state| state.reader.view(|view| view.sessions().map(Some))).await
+        let sessions = |state: &mut State<C>| {
+            let sessions = state.reader.view(|view| view.sessions())?;
+            Ok(Some(with_row_digest(sessions, state.application.row_digest())))
+        };
+        self.worker.handle().call(sessions).await
     }
 
     fn owner(&self) -> Option<Owner> {
@@ -132,12 +137,13 @@ impl<C: SendConfig> RaftStateMachine<C> for RocksStateMachine<C> {
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         let reader = self.reader();
-        let started = self.worker.handle().read(|_| {
+        let started = self.worker.handle().read(|state| {
+            let row_digest = state.application.row_digest();
             let (capturing, captured) = mpsc::channel::<()>();
             let digest = run_aside("rocksdb digest", "hashing the database", move |is_wanted| {
                 reader.view(|view| {
                     drop(capturing);
-                    view.digest(|| is_wanted() && reader.database().is_ok())
+                    view.digest(row_digest, || is_wanted() && reader.database().is_ok())
                 })
             });
             // The next batch waits until that thread has its view.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use openconsensus::unstable::avoiding_replay;
+use openconsensus::unstable::{avoiding_replay, digesting_values};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSend, Owner, RaftStateMachine, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
@@ -63,7 +63,7 @@ where
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.thread.handle().read(|store| Ok(Some(avoiding_replay(store.sessions()?))))
+        self.thread.handle().read(|store| Ok(Some(avoiding_replay(digesting_values(store.sessions()?)))))
     }
 
     fn owner(&self) -> Option<Owner> {

@@ -30,3 +30,4 @@ pub use file_snapshots::{CopySource, CopyTarget, FileSnapshots};
 pub use kind::StoreKind;
 pub use openconsensus_store_common::sync_and_evict;
 pub use opened::Opened;
+pub use snapshot::content::RowDigest;

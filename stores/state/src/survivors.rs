@@ -40,7 +40,7 @@ impl<'a, C: TypeConfig> Candidate<'a, C> {
     }
 }
 
-/// The most up-to-date candidate; see [`latest_log`]. In a tie, it prefers one whose log is intact. `None` if all are empty.
+/// The most up-to-date candidate; see [`latest_log`]. If that finds a tie, it prefers one whose log is intact. `None` if all are empty.
 ///
 /// # Errors
 ///
@@ -49,10 +49,11 @@ pub fn latest<C: TypeConfig>(candidates: &[Candidate<'_, C>]) -> Result<Option<L
     for (position, candidate) in candidates.iter().enumerate() {
         candidates[..position].iter().try_for_each(|other| other.check_same_cluster(candidate))?;
     }
-    let logs: Vec<LogState<C>> = candidates.iter().map(|candidate| candidate.log.clone()).collect();
-    let with_log = |last| candidates.iter().position(|one| !one.is_log_lost && one.log.last == last);
-    Ok(latest_log(&logs)
-        .map(|latest| LatestLog { place: with_log(latest.last).unwrap_or(latest.place), ..latest }))
+    // In a tie, `latest_log` takes the last.
+    let mut places = Vec::from_iter((0..candidates.len()).rev());
+    places.sort_by_key(|place| !candidates[*place].is_log_lost);
+    let logs = Vec::from_iter(places.iter().map(|place| candidates[*place].log.clone()));
+    Ok(latest_log(&logs).map(|latest| LatestLog { place: places[latest.place], ..latest }))
 }
 
 /// `log`, or an empty log that is purged up to `applied` if it ends before that entry.

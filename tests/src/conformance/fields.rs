@@ -296,7 +296,7 @@ enums! {
     Quiesce { Request { round, last }, Ack { round, last }, Wake {}, };
     WriteRejection { SchemaUnsupported { reason }, ZonesUnavailable { reason }, };
     HostMessage { Heartbeat { identity, digest, wants_response, fault }, Buckets { incarnation, first, digests }, };
-    Compare { Poll {}, Request { number, index }, Status { number, schema, status }, Verdict { number, has_diverged }, NoMajority { number }, } else Self::eq;
+    Compare { Poll {}, Request { number, index }, Status { number, schema, status, layouts }, Verdict { number, has_diverged }, NoMajority { number }, } else Self::eq;
     MembershipChange<C> where C: TypeConfig { Set { voters, nodes }, } else Self::eq;
     Result<LogId, Box<ChangeMembershipError<C>>> where C: TypeConfig { Ok { 0 }, Err { 0 }, };
     ChangeMembershipError<C> where C: TypeConfig {

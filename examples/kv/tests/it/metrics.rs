@@ -242,6 +242,46 @@ fn status_reports_stage_latencies_lag_and_queues() {
 }
 
 #[test]
+fn without_a_majority_only_the_leader_serves_and_a_recovery_picks_it() {
+    let mut cluster = Cluster::start(2, &[]);
+    let flags = ["--metrics", "127.0.0.1:0", "--compare-interval-seconds", "1"];
+    cluster.nodes.iter_mut().for_each(|node| _ = node.terminate());
+    cluster.nodes[0].alter_state();
+    cluster.nodes.iter_mut().for_each(|node| node.start(&flags));
+    let serves = |node: &Node| {
+        !http_request(&metrics_address(node), "GET /readyz HTTP/1.0\r\n\r\n").2.contains("serves no reads")
+    };
+    let leader = until("the verdicts", || {
+        let out = cluster.kv(&["status", "--json"]).out;
+        let status: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
+        let has_verdicts = (0..2).all(|index| status["members"][index]["has_diverged"] == true);
+        if has_verdicts { Ok(cluster.leader()) } else { Err(out) }
+    });
+    cluster.kv(&["put", "started", "again"]).ok();
+    assert_eq!(cluster.kv(&["get", "started"]).ok(), "again\n");
+    assert_eq!([leader, 1 - leader].map(|index| serves(&cluster.nodes[index])), [true, false]);
+
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let [other, led] = [1 - leader, leader].map(|index| cluster.nodes[index].dir.display().to_string());
+    let node = &mut cluster.nodes[leader];
+    node.dir = node.dir.with_extension("recovered");
+    kv(&[
+        "recover",
+        &other,
+        &led,
+        "--data-dir",
+        node.dir.to_str().unwrap(),
+        "--address",
+        &node.address,
+        "--yes",
+    ])
+    .ok();
+    node.start_alone();
+    assert_eq!(node.kv(&["get", "started"]).ok(), "again\n");
+    assert!(node.kv(&["status"]).out.contains("its state differed"));
+}
+
+#[test]
 fn status_names_the_diverged_replica_and_each_version() {
     let mut cluster = Cluster::start(3, &[]);
     let index = (cluster.leader() + 1) % 3;

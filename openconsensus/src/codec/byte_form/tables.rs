@@ -16,7 +16,7 @@ use crate::message::{
 };
 use crate::monitoring::health::{HealthFault, NodeHealth};
 use crate::storage::{AppliedState, LogState};
-use crate::types::compare::StateDigest;
+use crate::types::compare::{Layouts, StateDigest};
 use crate::types::{
     CodecError, Condition, DeploymentId, HostIdentity, LogId, LogTime, MembershipAt, MembershipChange,
     NodeIdentity, Recipient, TypeConfig,
@@ -120,6 +120,17 @@ converted! {
     StateDigest as u128: |digest| digest.bits(), Self::from_bits;
     // Its fields are private, so only its text survives. It occurs in `Fatal`, and a node that has failed sends no message.
     AnyError as String: Self::to_string, Self::error;
+}
+
+/// Absent if it is empty, so a message that gains a field after it must always have it.
+impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Layouts {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        if *self == Self::default() { Ok(()) } else { Field::<C, K>::put(&self.0, out) }
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        Ok(Field::<C, K>::take(bytes).map(Self).unwrap_or_default())
+    }
 }
 
 /// Its name, or an empty one. The fault of a later release counts as none.
@@ -243,7 +254,7 @@ enums! {
     Quiesce { 0 Request { round, last }, 1 Ack { round, last }, 2 Wake }
     Compare {
         0 Request { number, index },
-        1 Status { number, schema, status },
+        1 Status { number, schema, status, layouts },
         2 Verdict { number, has_diverged },
         3 NoMajority { number },
         4 Poll,

@@ -23,6 +23,8 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(crate) logs: Mutex<LogBudget>,
     /// The automatic builds of snapshots.
     pub(in crate::driver) builds: Mutex<Turns<GroupId>>,
+    /// The periodic comparisons that its leaders start.
+    pub(in crate::driver) comparisons: Mutex<Turns<GroupId>>,
     /// By peer host.
     windows: Mutex<BTreeMap<C::NodeId, Window<C>>>,
     /// The log that the groups hold for slow peers and state machines.
@@ -46,6 +48,7 @@ impl<C: TypeConfig> HostState<C> {
             stalls: Stalls::default(),
             logs: Mutex::default(),
             builds: Mutex::default(),
+            comparisons: Mutex::default(),
             windows: Mutex::default(),
             held_log_bytes: Arc::default(),
         })

@@ -37,9 +37,13 @@ pub struct LatestLog {
 /// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty. Omit witnesses, and first
 /// [replay](replay_witness_log) their logs on each survivor.
 ///
-/// As in an election, it compares the last entries by term, then by index. All logs must belong to the same cluster.
+/// As in an election, it compares the last entries by term, then by index. In a tie, it prefers a node that has not
+/// [diverged](crate::guide::failures#when-replicas-differ). All logs must belong to the same cluster.
 pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
-    let (place, log) = logs.iter().enumerate().max_by_key(|(_, log)| log.last)?;
+    let (place, log) = logs.iter().enumerate().max_by_key(|(_, LogState { last, hard_state, .. })| {
+        let HardState { store, diverged_at, disputed_at, .. } = hard_state;
+        (*last, !store.is_witness(), diverged_at.is_none(), disputed_at.is_some())
+    })?;
     // The most up-to-date log contains every entry that any survivor knows to be committed, up to its own last index.
     let committed = logs.iter().map(|log| log.hard_state.commit.max(log.purged.index)).max()?;
     let complete_upto = committed.min(log.last.index);
@@ -51,7 +55,8 @@ pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
 ///
 /// Its whole log becomes committed, and **acknowledged writes that it lacks are lost**, so choose it with
 /// [`latest_log`]. If a witness survives, call [`replay_witness_log`] first. If the survivor's log is lost too, pass an
-/// empty one to recover only the state, as a last resort.
+/// empty one to recover only the state, as a last resort. A survivor that has
+/// [diverged](crate::guide::failures#when-replicas-differ) keeps that verdict.
 ///
 /// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
 /// clients.
@@ -302,6 +307,9 @@ where
     let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
     // Log time continues, so it must not make up for the time that the old cluster has lost.
     let hard_state = HardState { term, commit, store, clock_offset_ms, clock_epoch, ..HardState::default() };
+    // The verdict is about the state, which stays.
+    let HardState { diverged_at, disputed_at, .. } = recovered.hard_state;
+    let hard_state = HardState { diverged_at, disputed_at, ..hard_state };
     log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
     let cluster = ClusterId::generate(runtime.random_bits());
     let stores = inserted([(id, store)]);

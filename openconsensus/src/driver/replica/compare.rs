@@ -2,8 +2,8 @@
 //!
 //! The state is volatile and belongs to one term. Only a verdict reaches the engine, and only a diverged leader wakes a quiesced group.
 
+mod automatic;
 mod coordinator;
-mod newcomers;
 
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -17,37 +17,37 @@ use crate::driver::stores::digest::Capture;
 use crate::error::CompareError;
 use crate::message::{Body, Compare, DigestStatus, Message};
 use crate::sync::lock;
-use crate::types::compare::Comparison;
+use crate::types::compare::{Comparison, Layouts};
 use crate::types::{Index, Term, TypeConfig};
 
 use super::{Replica, earliest};
 use coordinator::{Coordinator, Outgoing, silence_max};
 
-/// A node's comparison state, allocated by its first comparison.
+/// A node's comparison state, allocated only while one lasts.
 #[derive(Default)]
 pub(super) struct Comparisons<C: TypeConfig> {
     term: Term,
-    /// The number of the latest request from this term's leader, or 0.
-    number: u64,
     job: Option<Job<C>>,
-    /// On the leader: the number of its latest request, and the comparison in progress with its callers.
-    last_sent: u64,
+    /// On the leader: the comparison in progress, and its callers.
     coordinator: Option<Coordinator<C>>,
     calls: Vec<CompareCall<C>>,
-    /// On a leader with [`newcomers`]: its own digest, which shows whether the state machine has any.
+    /// On a leader with new members: its own digest, which shows whether the state machine has any.
     probe: Option<oneshot::Receiver<DigestStatus>>,
-    /// Keeps the call for them alive. It is then the only one in `calls`.
+    /// Keeps an [`automatic`] call alive. It is then the only one in `calls`.
     automatic: Option<oneshot::Receiver<Result<Comparison<C>, CompareError<C>>>>,
+    /// See [`Coordinator::is_quiet`].
+    is_quiet: bool,
 }
 
 /// This node's work on the latest request.
 struct Job<C: TypeConfig> {
     leader: C::NodeId,
+    number: u64,
     index: Index,
     status: DigestStatus,
-    /// Present while the status is pending. Dropping it releases the captured state.
-    result: Option<oneshot::Receiver<DigestStatus>>,
-    /// Unless the leader polls again before this time, the job is abandoned.
+    /// Dropping it releases the captured state.
+    result: oneshot::Receiver<DigestStatus>,
+    /// Unless the leader polls again before this time, the job is dropped.
     expires: Instant,
 }
 
@@ -59,7 +59,7 @@ impl<C: TypeConfig> Replica<C> {
 
     pub(super) fn on_compare_call(&mut self, call: CompareCall<C>) {
         let state = self.comparisons();
-        state.automatic = None;
+        (state.automatic, state.is_quiet) = (None, false);
         state.calls.retain(|call| !call.reply.is_canceled());
         if state.calls.is_empty() {
             // The new caller must not get the result of an abandoned comparison.
@@ -77,9 +77,12 @@ impl<C: TypeConfig> Replica<C> {
 
     fn on_compare_body(&mut self, now: Instant, from: C::NodeId, body: Body<C>) {
         let Body::Compare(message) = body else { return };
-        let latest = self.comparisons().number;
+        let latest = self.comparisons().job.as_ref().map_or(0, |job| job.number);
         match *message {
-            Compare::Status { number, schema, status } => {
+            Compare::Status { number, schema, mut status, layouts } => {
+                if let DigestStatus::Done(digest) = &mut status {
+                    digest.layouts = *layouts;
+                }
                 let Some(coordinator) = &mut self.comparisons().coordinator else { return };
                 if let Some(missed) = coordinator.on_status(now, from, number, schema, status) {
                     self.send_compare(now, from, Body::Compare(Box::new(missed)));
@@ -91,14 +94,14 @@ impl<C: TypeConfig> Replica<C> {
             }
             Compare::Verdict { number, has_diverged } if latest == number => {
                 if let Some(index) = self.take_verdict(has_diverged) {
-                    self.engine.set_diverged_at(now, has_diverged.then_some(index));
+                    self.engine.set_verdict(now, has_diverged.then_some(index), None);
                 }
                 self.publish_suspicion();
                 self.send_status(now, from);
             }
             Compare::NoMajority { number } if latest == number => {
-                if self.take_verdict(true).is_some() {
-                    self.engine.dispute_state(now);
+                if let Some(index) = self.take_verdict(true) {
+                    self.engine.dispute_state(now, index);
                 }
                 self.publish_suspicion();
                 self.send_status(now, from);
@@ -124,9 +127,8 @@ impl<C: TypeConfig> Replica<C> {
     fn start_job(&mut self, now: Instant, leader: C::NodeId, number: u64, index: Index) {
         let expires = now + silence_max(self.engine.config());
         let (reply, result) = oneshot::channel();
-        let state = self.comparisons();
-        state.number = number;
-        state.job = Some(Job { leader, index, status: DigestStatus::Pending, result: Some(result), expires });
+        self.comparisons().job =
+            Some(Job { leader, number, index, status: DigestStatus::Pending, result, expires });
         self.machine.capture(Capture { index, reply });
     }
 
@@ -147,25 +149,27 @@ impl<C: TypeConfig> Replica<C> {
         if lock(&self.shared.has_diverged).take_if(|has_diverged| *has_diverged).is_some() {
             tracing::warn!(name: "raft.divergence_cleared", node = %self.shared.id, "an operator has cleared the verdict that this node has diverged");
         }
-        self.engine.set_diverged_at(now, None);
+        self.engine.set_verdict(now, None, None);
         self.publish_suspicion();
         let _ = reply.send(());
     }
 
-    /// Tells the handles whether they may serve reads. Call it after each verdict, and in each new term.
+    /// Tells the handles whether they may serve reads. Call it after each verdict, and each change of role.
     pub(super) fn publish_suspicion(&self) {
         self.shared.is_state_suspect.store(self.engine.is_state_suspect(), Ordering::SeqCst);
     }
 
     fn send_status(&mut self, now: Instant, to: C::NodeId) {
         let is_saving = self.engine.is_saving_verdict();
-        let state = self.comparisons();
-        let status = state.job.as_ref().map_or(DigestStatus::Pending, |job| job.status.clone());
+        let job = self.comparisons().job.as_ref();
+        let (number, status) = job.map_or((0, DigestStatus::Pending), |job| (job.number, job.status.clone()));
         if status == DigestStatus::Recorded && is_saving {
             // The leader polls again.
             return;
         }
-        let status = Compare::Status { number: state.number, schema: C::SCHEMA.newest(), status };
+        let layouts =
+            if let DigestStatus::Done(digest) = &status { digest.layouts } else { Layouts::default() };
+        let status = Compare::Status { number, schema: C::SCHEMA.newest(), status, layouts: layouts.into() };
         self.send_compare(now, to, Body::Compare(Box::new(status)));
     }
 
@@ -180,11 +184,10 @@ impl<C: TypeConfig> Replica<C> {
     /// Runs on every visit, and returns when the next visit is due.
     #[inline]
     pub(super) fn poll_comparisons(&mut self, now: Instant) -> Option<Instant> {
-        if !self.comparisons.as_ref()?.is_active() {
-            return None;
+        if self.comparisons.is_some() {
+            self.advance_comparisons(now);
         }
-        self.advance_comparisons(now);
-        self.comparisons.as_ref()?.next_deadline()
+        earliest(self.poll_interval(now), self.comparisons.as_ref().and_then(|state| state.next_deadline()))
     }
 
     #[cold]
@@ -199,26 +202,20 @@ impl<C: TypeConfig> Replica<C> {
             }
             out.into_iter().for_each(|(to, body)| self.send_compare(now, to, body));
         }
-        // A probe alone leaves nothing for later visits to check.
-        self.comparisons.take_if(|state| state.number == 0 && state.last_sent == 0 && !state.is_active());
+        self.poll_automatic(now);
+        self.comparisons.take_if(|state| state.next_deadline().is_none() && state.probe.is_none());
     }
 
     fn poll_job(&mut self, now: Instant) {
-        let waker = self.waker.clone();
-        let Some(job) = &mut self.comparisons().job else { return };
-        let Some(result) = &mut job.result else { return };
-        job.status = match result.poll_unpin(&mut Context::from_waker(&waker)) {
-            Poll::Ready(Ok(status)) => status,
-            Poll::Pending if now < job.expires => return,
-            Poll::Pending | Poll::Ready(Err(_)) => {
-                // The leader may be gone, so it learns of this only if it polls again.
-                (job.status, job.result) = (DigestStatus::Missed, None);
-                return;
-            }
-        };
-        job.result = None;
-        let leader = job.leader;
-        self.send_status(now, leader);
+        let (waker, job) = (self.waker.clone(), &mut self.comparisons().job);
+        job.take_if(|job| job.expires <= now);
+        if let Some(job) = job.as_mut().filter(|job| job.status == DigestStatus::Pending)
+            && let Poll::Ready(status) = job.result.poll_unpin(&mut Context::from_waker(&waker))
+        {
+            job.status = status.unwrap_or(DigestStatus::Missed);
+            let leader = job.leader;
+            self.send_status(now, leader);
+        }
     }
 
     /// Advances the leader's comparison, responds to callers, and returns the messages to send.
@@ -236,16 +233,22 @@ impl<C: TypeConfig> Replica<C> {
             state.coordinator = None;
             return out;
         }
-        let begin =
-            || Coordinator::new(now, self.shared.id, engine.membership(), engine.config(), state.last_sent);
-        let coordinator = state.coordinator.get_or_insert_with(begin);
-        coordinator.is_quiet = state.automatic.is_some();
+        let coordinator = state.coordinator.get_or_insert_with(|| {
+            let (id, health) = (self.shared.id, engine.health(now));
+            let mut new =
+                Coordinator::new(now, id, engine.membership(), engine.config(), self.comparisons_led);
+            self.comparisons_led = self.comparisons_led.wrapping_add(1);
+            new.has_verdict = engine.has_verdict();
+            new.diverged.extend(health.peers.iter().filter(|(_, it)| it.has_diverged()).map(|(id, _)| *id));
+            new.diverged.extend(engine.has_diverged().then_some(id));
+            new
+        });
+        coordinator.is_quiet = state.is_quiet;
         if coordinator.is_unsupported() {
             state.fail(&CompareError::Unsupported);
             return out;
         }
         coordinator.advance(now, engine.last().index, &mut out);
-        state.last_sent = coordinator.number;
         let is_due = |call: &CompareCall<C>| call.deadline <= now;
         if state.calls.iter().all(is_due) {
             coordinator.conclude(now, &mut out);
@@ -284,20 +287,9 @@ impl<C: TypeConfig> Comparisons<C> {
         self.calls.drain(..).for_each(|call| drop(call.reply.send(Err(error.clone()))));
     }
 
-    fn is_active(&self) -> bool {
-        self.coordinator.is_some()
-            || !self.calls.is_empty()
-            || self.running_job().is_some()
-            || self.probe.is_some()
-    }
-
-    fn running_job(&self) -> Option<&Job<C>> {
-        self.job.as_ref().filter(|job| job.result.is_some())
-    }
-
     fn next_deadline(&self) -> Option<Instant> {
         let own = earliest(
-            self.running_job().map(|job| job.expires),
+            self.job.as_ref().map(|job| job.expires),
             self.coordinator.as_ref().map(|coordinator| coordinator.next_poll),
         );
         earliest(own, self.calls.iter().map(|call| call.deadline).min())

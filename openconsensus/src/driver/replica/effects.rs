@@ -37,6 +37,7 @@ impl<C: TypeConfig> Replica<C> {
         self.pending.committed(self.engine.committed(), |entry| self.engine.has_entry(entry));
         if let Some(apply) = round.effects.apply.take() {
             let responders = self.pending.take_before(apply.range.end);
+            self.uncompared_since.get_or_insert(round.now);
             self.on_dispatch(round.now, !responders.is_empty());
             self.machine.push_entries(Committed { apply, responders });
         }

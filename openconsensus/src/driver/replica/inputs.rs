@@ -264,7 +264,7 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Submits one batch from the write queue, and rejects the `try_write`s that would have to wait.
     fn submit_writes(&mut self, round: &mut Round<C>) {
-        if self.engine.has_diverged() {
+        if self.engine.is_state_suspect() {
             return self.reject_writes_as_diverged();
         }
         let (now, leads) = (round.now, self.engine.leading_term().is_some());
@@ -321,7 +321,7 @@ impl<C: TypeConfig> Replica<C> {
     /// The response to a write would come from this node's state.
     #[cold]
     fn reject_writes_as_diverged(&mut self) {
-        let reason = "this node's state differs from that of the majority".into();
+        let reason = "this node's state differs from that of other replicas".into();
         let leader = self.engine.leader_hint().filter(|leader| leader.id != self.shared.id);
         let error = WriteError::WrongNode { reason, leader };
         self.shared.writes.take_all().for_each(|mut responder| responder.fail(&error));

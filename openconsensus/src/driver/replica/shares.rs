@@ -1,4 +1,4 @@
-//! A node's shares of what its host has once for all groups: the disk, the windows for catch-up, the builds, and the verdict on stalls.
+//! A node's shares of what its host has once for all groups: the disk, the windows for catch-up, the builds and comparisons, and the verdict on stalls.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -31,6 +31,8 @@ pub(crate) struct Shares<C: TypeConfig> {
     /// For each snapshot that is being sent or waits for that: whether the quorum needs it.
     sends: Vec<(C::NodeId, Weak<AtomicBool>)>,
     build_limits: Limits,
+    /// Whether it holds or wants a turn to compare its replicas.
+    compares: bool,
 }
 
 /// A peer that holds or wants a part of its host's window.
@@ -61,6 +63,7 @@ impl<C: TypeConfig> Shares<C> {
             build: None,
             sends: Vec::new(),
             build_limits: Limits::default(),
+            compares: false,
         }
     }
 
@@ -148,6 +151,21 @@ impl<C: TypeConfig> Shares<C> {
         (now < deadline).then_some(deadline)
     }
 
+    /// Returns whether a comparison may start. It counts once for each member, because this host also scans for the leaders on others.
+    #[inline]
+    pub(super) fn share_comparisons(&mut self, demand: Demand, engine: &Engine<C>, waker: &Waker) -> bool {
+        if !std::mem::replace(&mut self.compares, 0 < demand.held + demand.wanted) && !self.compares {
+            return false;
+        }
+        let total = engine.config().tuning.snapshots_max / engine.membership().nodes().len().max(1) as u64;
+        0 < lock(&self.host.comparisons).update(
+            self.group,
+            demand,
+            Limits { total: total.max(1), turn: 1 },
+            waker,
+        )
+    }
+
     /// A flag that says, for as long as it exists, whether the quorum needs `peer`.
     pub(super) fn watch_need(
         &mut self,
@@ -209,6 +227,9 @@ impl<C: TypeConfig> Drop for Shares<C> {
         }
         if self.build.is_some() {
             lock(&self.host.builds).update(group, nothing, self.build_limits, Waker::noop());
+        }
+        if self.compares {
+            lock(&self.host.comparisons).update(group, nothing, Limits { total: 1, turn: 1 }, Waker::noop());
         }
         lock(&self.host.logs).report(group, Usage::default(), None);
         self.host.stalls.set(group, None);

@@ -1,7 +1,13 @@
 //! What a node does once a replica comparison has shown that its state differs.
 //!
-//! It still votes and acknowledges entries, so Raft's safety argument is unchanged. Its state reaches no client and no peer, and no
-//! snapshot replaces it: it may be the only good one. The [policy](crate::engine::features::policy) moves leadership away from it.
+//! It still votes and acknowledges entries, so Raft's safety argument is unchanged. No snapshot replaces its state, which may be the only
+//! good one.
+//!
+//! A node has *diverged* if it differs from the majority. Its state reaches no client and no peer, and the
+//! [policy](crate::engine::features::policy) moves leadership away from it.
+//!
+//! Without a majority the states are *disputed*. The digest itself may be at fault, so each of them serves while its node leads. All but
+//! the leader of that comparison also count as diverged, so they lead only if it cannot.
 
 use std::time::Instant;
 
@@ -10,45 +16,49 @@ use crate::engine::{Dirty, Engine, Role, SnapshotEffect};
 use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether a majority has found this node's state to differ. That is part of the hard state.
     #[inline]
     pub(crate) fn has_diverged(&self) -> bool {
         self.diverged_at.is_some()
     }
 
-    /// Whether it has diverged, or follows a leader whose comparison has found no majority. The driver must then serve no read.
+    /// Whether this node has diverged, or its state is disputed.
+    #[inline]
+    pub(crate) fn has_verdict(&self) -> bool {
+        self.has_diverged() || self.disputed_at.is_some()
+    }
+
+    /// Whether the driver must serve no read and no write.
     #[inline]
     pub(crate) fn is_state_suspect(&self) -> bool {
-        self.has_diverged() || self.disputed_in == Some(self.term)
+        if self.disputed_at.is_some() { self.as_leader().is_none() } else { self.has_diverged() }
     }
 
-    /// Whether a crash could still lose the verdict that this node has diverged.
+    /// Whether a crash could still lose the verdict.
     pub(crate) fn is_saving_verdict(&self) -> bool {
-        self.has_diverged() && self.is_saving_vote()
+        self.has_verdict() && self.is_saving_vote()
     }
 
-    /// Records the index at which a majority has another state, or with `None` that this state may be trusted.
-    pub(crate) fn set_diverged_at(&mut self, now: Instant, index: Option<Index>) {
-        let was_disputed = self.disputed_in.take().is_some();
-        if self.failed || index.is_some() == self.has_diverged() && !was_disputed {
+    /// Records that no state has a majority at `index`. That tells nothing new about a node that has diverged.
+    pub(crate) fn dispute_state(&mut self, now: Instant, index: Index) {
+        if !self.has_diverged() {
+            self.set_verdict(now, self.as_leader().is_none().then_some(index), Some(index));
+        }
+    }
+
+    pub(crate) fn set_verdict(
+        &mut self,
+        now: Instant,
+        diverged_at: Option<Index>,
+        disputed_at: Option<Index>,
+    ) {
+        let kind = (diverged_at.is_some(), disputed_at.is_some());
+        if self.failed || kind == (self.has_diverged(), self.disputed_at.is_some()) {
             return;
         }
-        self.diverged_at = index;
+        (self.diverged_at, self.disputed_at) = (diverged_at, disputed_at);
         self.writes.stage_hard_state();
-        self.on_trust_changed(now);
-    }
-
-    /// Records that replicas differ, and no state has a majority. The digest itself may be at fault, so the leader serves on.
-    pub(crate) fn dispute_state(&mut self, now: Instant) {
-        if !self.failed && self.as_leader().is_none() {
-            self.disputed_in = Some(self.term);
-            self.on_trust_changed(now);
-        }
-    }
-
-    fn on_trust_changed(&mut self, now: Instant) {
         (self.dirty, self.effects.state_changed) = (Dirty::All, true);
-        if self.is_state_suspect() {
+        if self.has_verdict() {
             self.cancel_install();
         }
         if let Role::Leader(leader) = &self.role

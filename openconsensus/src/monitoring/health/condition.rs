@@ -118,7 +118,7 @@ impl PeerStatus {
         self.is_witness
     }
 
-    /// Whether its latest report says that a majority has [another state](HealthFault::Diverged). That stays true while it is unreachable.
+    /// Whether its latest report says that it has [diverged](HealthFault::Diverged). That stays true while it is unreachable.
     pub fn has_diverged(&self) -> bool {
         self.reported_fault() == Some(HealthFault::Diverged)
     }

@@ -1,7 +1,7 @@
 //! `StateDigest`: a hash of a state that does not depend on the order of its rows.
 
 use std::fmt;
-use std::hash::Hasher;
+use std::hash::{Hash, Hasher};
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
@@ -10,31 +10,67 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 /// Start with the default, which is the digest of an empty state, and [add](Self::add_row) each row. With the feature `serde`,
 /// `StateDigest::of` hashes any serializable value. Digests are the same on every platform and in every release. They detect
 /// accidents, not forgery.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
+pub struct StateDigest {
+    bits: [u64; 2],
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(crate) layouts: Layouts,
+}
+
+/// A Bloom filter of the structs in a [`StateDigest`], each by its name and those of its fields. It is empty for a digest of bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct StateDigest([u64; 2]);
+pub struct Layouts(pub [u32; 32]);
+
+impl Layouts {
+    /// Whether different digests prove different states. If a build has changed a struct, each of two equal states has a layout that the
+    /// other lacks. A state that only lacks rows has none of its own.
+    pub(crate) fn is_comparable(&self, other: &Self) -> bool {
+        let covers =
+            |one: &Self, other: &Self| one.0.iter().zip(other.0).all(|(one, other)| other & !one == 0);
+        (*self == Self::default()) == (*other == Self::default())
+            && (covers(self, other) || covers(other, self))
+    }
+}
 
 impl StateDigest {
     /// Adds one row, such as `&[table, key, value]`. The order of the rows does not matter, and that of a row's fields does.
     pub fn add_row(&mut self, fields: &[&[u8]]) {
         let mut hasher = SipHasher13::new();
         fields.iter().for_each(|field| write_field(&mut hasher, field));
-        self.add(&hasher);
+        // Sums rather than XORs, so that two equal rows do not cancel.
+        self.bits = Self::from_bits(self.bits().wrapping_add(hasher.finish128().as_u128())).bits;
     }
 
-    /// Sums rather than XORs, so that two equal rows do not cancel.
-    pub(super) fn add(&mut self, row: &SipHasher13) {
-        *self = Self::from_bits(self.bits().wrapping_add(row.finish128().as_u128()));
+    /// Adds one row, given the `StateDigest::of` its decoded value. That does not depend on how the value is encoded.
+    pub fn add_decoded_row(&mut self, table: &str, key: &[u8], value: &Self) {
+        self.add_row(&[table.as_bytes(), key, &value.bits().to_le_bytes()]);
+        self.layouts.0.iter_mut().zip(value.layouts.0).for_each(|(own, added)| *own |= added);
     }
 
     /// The digest with these bits.
     pub fn from_bits(bits: u128) -> Self {
-        Self([(bits >> 64) as u64, bits as u64])
+        Self { bits: [(bits >> 64) as u64, bits as u64], layouts: Layouts::default() }
     }
 
     /// Its bits.
     pub fn bits(self) -> u128 {
-        u128::from(self.0[0]) << 64 | u128::from(self.0[1])
+        u128::from(self.bits[0]) << 64 | u128::from(self.bits[1])
+    }
+}
+
+impl PartialEq for StateDigest {
+    fn eq(&self, other: &Self) -> bool {
+        self.bits == other.bits
+    }
+}
+
+impl Eq for StateDigest {}
+
+impl Hash for StateDigest {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.bits.hash(hasher);
     }
 }
 

@@ -5,11 +5,11 @@ use std::hash::Hasher;
 use std::io;
 
 use serde::ser::{self, Serialize, Serializer};
-use siphasher::sip128::SipHasher13;
+use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::super::codec_error::CodecError;
 
-use super::digest::{StateDigest, write_field};
+use super::digest::{Layouts, StateDigest, write_field};
 
 /// How many values are hashed between two checks for cancellation.
 const VALUES_PER_CHECK: u64 = 4096;
@@ -21,15 +21,16 @@ impl StateDigest {
     /// The digest of what `state` serializes. It allocates nothing.
     ///
     /// The order within a map is ignored, as is that within a set or heap. Serde presents those two as sequences, so they are
-    /// recognised by the name of a generic type: it contains `Hash` or ends in `Set` or `Heap`. Any other sequence keeps its order.
+    /// recognised by the name of their type: it ends in `Set` or `Heap`, or is generic and contains `Hash`. Any other sequence keeps its order.
     ///
     /// A hash map that is first copied into a `Vec`, as with `serde(into)`, looks like any `Vec`. Sort it, or equal states get
     /// different digests.
     ///
+    /// It also notes the names of each struct's fields, so a comparison gives no verdict on a build that has added or removed one.
+    ///
     /// # Errors
     ///
-    /// Serialization fails. Or a type without parameters is named like a set or heap, and serializes several elements one by one, so
-    /// that it is unknown whether their order counts. Let it pass its collection to `collect_seq`.
+    /// Serialization fails.
     pub fn of<T: Serialize + ?Sized>(state: &T) -> io::Result<Self> {
         Self::of_while(state, &|| true)
     }
@@ -40,37 +41,31 @@ impl StateDigest {
     ///
     /// Serialization fails or is cancelled.
     pub fn of_while<T: Serialize + ?Sized>(state: &T, is_wanted: &dyn Fn() -> bool) -> io::Result<Self> {
-        let mut digester = Digester { hasher: SipHasher13::new(), type_name: "", values: 0, is_wanted };
+        let (hasher, layouts) = (SipHasher13::new(), Layouts::default());
+        let mut digester = Digester { hasher, type_name: "", layout: 0, layouts, values: 0, is_wanted };
+        // Tells a value without structs from bytes.
+        digester.note_layout();
         digester.value(state).map_err(|error| io::Error::other(error.0))?;
-        let mut digest = Self::default();
-        digest.add(&digester.hasher);
+        let mut digest = Self::from_bits(digester.hasher.finish128().as_u128());
+        digest.layouts = digester.layouts;
         Ok(digest)
     }
 }
 
-/// Whether the type named `name`, or the collection that it points to or iterates, has no meaningful order.
-fn is_unordered(name: &str) -> bool {
-    let (outer, parameters) = name.split_once('<').unwrap_or((name, ""));
+/// Whether the type named `name`, or the collection that it points to or iterates, has no meaningful order. The name of a type without
+/// parameters counts only if it `lists_several` elements one by one.
+fn is_unordered(name: &str, lists_several: bool) -> bool {
+    let (outer, parameters) = name.split_once('<').unwrap_or((name.trim_end_matches('>'), ""));
     let outer = outer.trim_start_matches('&');
     if WRAPPERS.iter().any(|wrapper| outer.starts_with(wrapper)) {
-        return is_unordered(parameters);
+        return is_unordered(parameters, lists_several);
     }
     let last = outer.rsplit("::").next().unwrap_or(outer);
-    let is_collection = last.contains("Hash") || last.ends_with("Set") || last.ends_with("Heap");
+    let is_set = last.ends_with("Set") || last.ends_with("Heap");
+    let is_hashed = last.contains("Hash") || outer.contains("::collections::hash::");
     // The name of a slice ends with that of its element type.
     !outer.starts_with('[')
-        && !parameters.is_empty()
-        && (is_collection || outer.contains("::collections::hash::"))
-}
-
-/// Whether the type named `name` may be a set that [`is_unordered`] misses. To ignore its order would change the digests of sorted sets,
-/// which nodes of different releases compare.
-fn may_be_unordered(name: &str) -> bool {
-    let name = name.trim_end_matches('>');
-    let is_set = name.ends_with("Set") || name.ends_with("Heap");
-    let is_wrapper =
-        |outer: &str| WRAPPERS.iter().any(|wrapper| outer.trim_start_matches('&').starts_with(wrapper));
-    is_set && name.rsplit('<').skip(1).all(is_wrapper)
+        && if parameters.is_empty() { is_set && lists_several } else { is_set || is_hashed }
 }
 
 /// A serializer that hashes every call unambiguously: a tag, then the arguments.
@@ -78,6 +73,9 @@ struct Digester<'a> {
     hasher: SipHasher13,
     /// The type of the value being serialized.
     type_name: &'static str,
+    /// A hash of the names in the innermost open value, or 0 if it has none.
+    layout: u64,
+    layouts: Layouts,
     values: u64,
     is_wanted: &'a dyn Fn() -> bool,
 }
@@ -86,7 +84,8 @@ struct Digester<'a> {
 struct Compound<'a, 'b> {
     digester: &'a mut Digester<'b>,
     /// If it is unordered: the hasher of the enclosing value, and the sum of the elements so far.
-    unordered: Option<(SipHasher13, StateDigest)>,
+    unordered: Option<(SipHasher13, u128)>,
+    enclosing_layout: u64,
 }
 
 type Done = Result<(), CodecError>;
@@ -107,10 +106,32 @@ impl<'b> Digester<'b> {
         Ok(())
     }
 
+    /// Adds a name to the layout, by FNV-1a.
+    fn name(&mut self, name: &str) {
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        self.layout = name.bytes().chain([0xff]).fold(self.layout, mix);
+    }
+
+    /// Sets eight bits. With 50 kinds of structs in a state, the filter then overlooks one change in 4,000.
+    fn note_layout(&mut self) {
+        let mut hash = self.layout;
+        for _ in 0..8 {
+            hash = (hash ^ hash >> 32).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            self.layouts.0[(hash >> 59) as usize] |= 1 << (hash >> 54 & 31);
+        }
+    }
+
     fn open(&mut self, tag: u8, variant: &str, is_unordered: bool) -> Result<Compound<'_, 'b>, CodecError> {
         self.put(tag, variant.as_bytes())?;
-        let unordered = is_unordered.then(|| (std::mem::take(&mut self.hasher), StateDigest::default()));
-        Ok(Compound { digester: self, unordered })
+        let unordered = is_unordered.then(|| (std::mem::take(&mut self.hasher), 0));
+        Ok(Compound { enclosing_layout: std::mem::take(&mut self.layout), digester: self, unordered })
+    }
+
+    fn open_struct(&mut self, name: &str, variant: &str, len: usize) -> Result<Compound<'_, 'b>, CodecError> {
+        let fields = self.open(b'(', variant, false)?;
+        fields.digester.layout = len as u64;
+        [name, variant].into_iter().for_each(|name| fields.digester.name(name));
+        Ok(fields)
     }
 }
 
@@ -122,15 +143,19 @@ impl Compound<'_, '_> {
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {
         self.digester.value(value)?;
         if let Some((_, sum)) = &mut self.unordered {
-            sum.add(&std::mem::take(&mut self.digester.hasher));
+            *sum = sum.wrapping_add(std::mem::take(&mut self.digester.hasher).finish128().as_u128());
         }
         Ok(())
     }
 
     fn close(self) -> Done {
+        if self.digester.layout != 0 {
+            self.digester.note_layout();
+        }
+        self.digester.layout = self.enclosing_layout;
         let Some((enclosing, sum)) = self.unordered else { return self.digester.put(b')', &[]) };
         self.digester.hasher = enclosing;
-        self.digester.put(b'}', &sum.bits().to_le_bytes())
+        self.digester.put(b'}', &sum.to_le_bytes())
     }
 }
 
@@ -176,6 +201,10 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
     }
 
     fn serialize_str(self, value: &str) -> Done {
+        // Data has a sized type. Serde passes a bare `str` for the tag of a variant, and for a field's name under `flatten`.
+        if self.type_name == "str" {
+            self.name(value);
+        }
         self.put(b's', value.as_bytes())
     }
 
@@ -220,18 +249,12 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
     }
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Compound<'a, 'b>, CodecError> {
-        if len.is_none_or(|len| 1 < len) && may_be_unordered(self.type_name) {
-            return Err(CodecError(format!(
-                "cannot tell whether the order of `{}` counts; serialize it with `collect_seq`",
-                self.type_name
-            )));
-        }
-        self.open(b'[', "", is_unordered(self.type_name))
+        self.open(b'[', "", is_unordered(self.type_name, len.is_none_or(|len| 1 < len)))
     }
 
     /// The standard collections come here, also from within a transparent wrapper or a `serialize_with` function.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
-        let mut sequence = self.open(b'[', "", is_unordered(type_name::<I>()))?;
+        let mut sequence = self.open(b'[', "", is_unordered(type_name::<I>(), false))?;
         elements.into_iter().try_for_each(|element| sequence.element(&element))?;
         sequence.close()
     }
@@ -240,36 +263,36 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
         self.open(b'(', "", false)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Compound<'a, 'b>, CodecError> {
-        self.open(b'(', "", false)
+    fn serialize_tuple_struct(self, name: &'static str, len: usize) -> Result<Compound<'a, 'b>, CodecError> {
+        self.open_struct(name, "", len)
     }
 
     fn serialize_tuple_variant(
         self,
-        _: &'static str,
+        name: &'static str,
         _: u32,
         variant: &'static str,
-        _: usize,
+        len: usize,
     ) -> Result<Compound<'a, 'b>, CodecError> {
-        self.open(b'(', variant, false)
+        self.open_struct(name, variant, len)
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a, 'b>, CodecError> {
         self.open(b'{', "", true)
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a, 'b>, CodecError> {
-        self.open(b'(', "", false)
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Compound<'a, 'b>, CodecError> {
+        self.open_struct(name, "", 0)
     }
 
     fn serialize_struct_variant(
         self,
-        _: &'static str,
+        name: &'static str,
         _: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Compound<'a, 'b>, CodecError> {
-        self.open(b'(', variant, false)
+        self.open_struct(name, variant, 0)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -283,8 +306,14 @@ macro_rules! compounds {
             type Ok = ();
             type Error = CodecError;
 
-            $(fn $method<T: Serialize + ?Sized>(&mut self, $($field: &'static str,)? value: &T) -> Done {
-                $(self.digester.put(b':', $field.as_bytes())?;)?
+            $($(fn skip_field(&mut self, $field: &'static str) -> Done {
+                self.digester.name($field);
+                Ok(())
+            })?
+
+            fn $method<T: Serialize + ?Sized>(&mut self, $($field: &'static str,)? value: &T) -> Done {
+                $(self.digester.name($field);
+                self.digester.put(b':', $field.as_bytes())?;)?
                 self.$hash(value)
             })*
 

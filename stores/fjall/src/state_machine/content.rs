@@ -6,7 +6,7 @@ use fjall::Slice;
 use openconsensus::{AppliedState, Sessions, StateDigest};
 use openconsensus_store_common::invalid_data;
 use openconsensus_store_state::snapshot::content::{
-    BYTES, SESSION_KEY, TableDigest, TableReader, TableWriter,
+    BYTES, RowDigest, SESSION_KEY, TableDigest, TableReader, TableWriter,
 };
 use openconsensus_store_state::{Codec, SendConfig, unsupported};
 
@@ -29,8 +29,12 @@ pub(super) fn load_sessions<C: SendConfig>(tables: &Tables, codec: &Codec<C>) ->
     }))
 }
 
-pub(super) fn digest(tables: Tables, is_wanted: &dyn Fn() -> bool) -> io::Result<StateDigest> {
-    let mut digest = TableDigest::new(is_wanted);
+pub(super) fn digest(
+    tables: Tables,
+    row_digest: Option<RowDigest>,
+    is_wanted: &dyn Fn() -> bool,
+) -> io::Result<StateDigest> {
+    let mut digest = TableDigest::decoding(row_digest, is_wanted)?;
     for &table in tables.layers.declared.iter() {
         for row in tables.iter(table)? {
             let (key, value) = row?;

@@ -9,6 +9,7 @@ use openconsensus::{AppliedState, ApplyBatch, Index, LogId, Sessions};
 use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
+use openconsensus_store_state::snapshot::content::with_row_digest;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{BoxError, Codec, SendConfig, catch_panic, misuse};
 
@@ -33,7 +34,7 @@ const FLUSH_POLL: Duration = Duration::from_millis(20);
 ///
 /// Invariant: the snapshot that `header` names is durable in the database that it names.
 pub(super) struct State<C: SendConfig, A> {
-    application: A,
+    pub(super) application: A,
     applied: AppliedState<C>,
     builds: Builds<Tables>,
     tree: Tree,
@@ -77,7 +78,7 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     }
 
     pub(super) fn sessions(&self) -> io::Result<Sessions<C>> {
-        load_sessions(&self.tables(), self.codec)
+        Ok(with_row_digest(load_sessions(&self.tables(), self.codec)?, self.application.row_digest()))
     }
 
     /// Fails unless a restart would find the files of the state.

@@ -7,6 +7,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, SessionRow, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
 };
+use openconsensus_store_state::snapshot::content::with_row_digest;
 use openconsensus_store_state::{BoxError, SendConfig, misuse, protocol};
 use openconsensus_wal::lifecycle::Claim;
 
@@ -94,7 +95,9 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
 
     async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
         let scope = Scope::Group(self.replica.group);
-        self.store.run(move |states| read_sessions(&states.read()?, scope, states.codec).map(Some)).await
+        let sessions =
+            self.store.run(move |states| read_sessions(&states.read()?, scope, states.codec)).await?;
+        Ok(Some(with_row_digest(sessions, self.store.states.row_digest)))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
@@ -124,9 +127,10 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
 
     fn state_digest(&mut self) -> BoxFuture<'static, io::Result<StateDigest>> {
         let (store, scope) = (self.store.clone(), Scope::Group(self.replica.group));
-        let (view, tables) = (store.states.read(), store.states.tables.clone());
+        let (view, tables, rows) =
+            (store.states.read(), store.states.tables.clone(), store.states.row_digest);
         Box::pin(async move {
-            store.pool.run(move |is_wanted| content::digest(&tables, &view?, scope, is_wanted)).await
+            store.pool.run(move |is_wanted| content::digest(&tables, &view?, scope, rows, is_wanted)).await
         })
     }
 

@@ -139,6 +139,7 @@ impl<C: SendConfig> Checked<C> {
             let (fault, name) = (fault.clone(), name.clone());
             move |error| fault.set(&io::Error::new(error.kind(), format!("{name}: {error}")))
         });
+        let row_digest = application.row_digest();
         let writer = Writer {
             application,
             tables: tables.clone(),
@@ -158,6 +159,7 @@ impl<C: SendConfig> Checked<C> {
             integrity,
             codec,
             tables,
+            row_digest,
             dir,
             cluster: cluster.into(),
             options: options.clone(),

@@ -9,7 +9,7 @@ use futures::channel::oneshot;
 use futures::{FutureExt, TryFutureExt};
 use openconsensus::{AppliedState, GroupId};
 use openconsensus_store_state::snapshot::Folder;
-use openconsensus_store_state::{Codec, SendConfig, StoreKind};
+use openconsensus_store_state::{Codec, RowDigest, SendConfig, StoreKind};
 use openconsensus_wal::lifecycle::Record;
 use redb::{Database, ReadTransaction, ReadableDatabase, WriteTransaction};
 
@@ -37,6 +37,7 @@ pub(super) struct States<C: SendConfig> {
     pub(super) codec: &'static Codec<C>,
     /// In the order of their names.
     pub(super) tables: Arc<[StateTable]>,
+    pub(super) row_digest: Option<RowDigest>,
     pub(super) dir: PathBuf,
     pub(super) cluster: String,
     pub(super) options: Options,

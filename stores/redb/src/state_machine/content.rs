@@ -3,7 +3,9 @@
 use std::io::{self, Read, Write};
 
 use openconsensus::StateDigest;
-use openconsensus_store_state::snapshot::content::{TableDigest, TableHead, TableReader, TableWriter};
+use openconsensus_store_state::snapshot::content::{
+    RowDigest, TableDigest, TableHead, TableReader, TableWriter,
+};
 use redb::ReadTransaction;
 
 use crate::application::StateTable;
@@ -39,9 +41,10 @@ pub(crate) fn digest(
     tables: &[StateTable],
     transaction: &ReadTransaction,
     scope: Scope,
+    row_digest: Option<RowDigest>,
     is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<StateDigest> {
-    let mut digest = TableDigest::new(is_wanted);
+    let mut digest = TableDigest::decoding(row_digest, is_wanted)?;
     for table in tables {
         table.dump(transaction, scope, &mut |key, value| digest.pair(table.name(), key, value))?;
     }

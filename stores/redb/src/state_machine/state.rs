@@ -10,6 +10,7 @@ use openconsensus::{AppliedState, ApplyBatch, LogId, Sessions, StateDigest};
 use openconsensus_store_common::worker::Work;
 use openconsensus_store_state::protocol::{Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::Current;
+use openconsensus_store_state::snapshot::content::with_row_digest;
 use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{BoxError, Codec, SendConfig, catch_panic, misuse};
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
@@ -150,7 +151,9 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
 
     pub(super) fn sessions(&mut self) -> io::Result<Sessions<C>> {
         self.commit_pending()?;
-        read_sessions(&self.database.begin_read().map_err(io_error)?, Scope::Whole, self.codec)
+        let sessions =
+            read_sessions(&self.database.begin_read().map_err(io_error)?, Scope::Whole, self.codec)?;
+        Ok(with_row_digest(sessions, self.application.row_digest()))
     }
 
     /// Commits the pending batches without an fsync, so that readers see them. An error loses them, so it must fail the
@@ -250,9 +253,10 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
     pub(super) fn capture_digest(
         &mut self,
     ) -> Result<impl FnOnce(&dyn Fn() -> bool) -> io::Result<StateDigest> + Send + use<C, A>, Failure> {
-        let (transaction, tables) = (self.begin_read()?, self.tables.clone());
+        let (transaction, tables, rows) =
+            (self.begin_read()?, self.tables.clone(), self.application.row_digest());
         Ok(move |is_wanted: &dyn Fn() -> bool| {
-            content::digest(&tables, &transaction, Scope::Whole, is_wanted)
+            content::digest(&tables, &transaction, Scope::Whole, rows, is_wanted)
         })
     }
 }

@@ -5,9 +5,10 @@
 
 use std::io::{self, Read, Write};
 
-use openconsensus::StateDigest;
+use openconsensus::unstable::digesting_values;
+use openconsensus::{Sessions, StateDigest, TypeConfig};
 
-use crate::error::{invalid_data, misuse, unsupported};
+use crate::error::{BoxError, invalid_data, misuse, unsupported};
 
 const END: u8 = 0;
 const TABLE: u8 = 1;
@@ -71,17 +72,42 @@ impl<'a, W: Write> TableWriter<'a, W> {
     }
 }
 
+/// Decodes the value of a row of a table, and returns the `StateDigest::of` that.
+///
+/// A store otherwise digests bytes, which differ for equal values if they hold a `HashMap`, or if two builds have written them. With such a
+/// function, the replicas are also [compared](openconsensus::guide::failures#comparing-replicas) by default. It runs on another thread than
+/// `apply`, and an error fails only that comparison.
+pub type RowDigest = fn(table: &str, value: &[u8]) -> Result<StateDigest, BoxError>;
+
+/// Tells the node, by way of its `sessions`, whether the store digests values.
+#[doc(hidden)]
+pub fn with_row_digest<C: TypeConfig>(sessions: Sessions<C>, row_digest: Option<RowDigest>) -> Sessions<C> {
+    if row_digest.is_some() { digesting_values(sessions) } else { sessions }
+}
+
 /// Computes the digest of a state's tables. Stores with equal rows get equal digests, whatever empty tables they declare.
 pub struct TableDigest<'a> {
     digest: StateDigest,
     is_wanted: &'a dyn Fn() -> bool,
     pairs: u64,
+    row_digest: Option<RowDigest>,
 }
 
 impl<'a> TableDigest<'a> {
     /// The digest of no rows. It fails soon after `is_wanted` returns false.
     pub fn new(is_wanted: &'a dyn Fn() -> bool) -> Self {
-        Self { digest: StateDigest::default(), is_wanted, pairs: 0 }
+        Self { digest: StateDigest::default(), is_wanted, pairs: 0, row_digest: None }
+    }
+
+    /// Like [`new`](Self::new), but with a `row_digest` it is a digest of values, even if there are no rows.
+    ///
+    /// # Errors
+    ///
+    /// `is_wanted` returns false.
+    pub fn decoding(row_digest: Option<RowDigest>, is_wanted: &'a dyn Fn() -> bool) -> io::Result<Self> {
+        let digest =
+            row_digest.map(|_| StateDigest::of_while(&(), is_wanted)).transpose()?.unwrap_or_default();
+        Ok(Self { digest, row_digest, ..Self::new(is_wanted) })
     }
 
     /// Adds a pair of any table. Omits [`SESSIONS`], because equal responses can have different encodings.
@@ -90,8 +116,10 @@ impl<'a> TableDigest<'a> {
             return Err(io::Error::other("the digest was cancelled"));
         }
         self.pairs += 1;
-        if table != SESSIONS {
-            self.digest.add_row(&[table.as_bytes(), key, value]);
+        match self.row_digest {
+            _ if table == SESSIONS => {}
+            Some(of) => self.digest.add_decoded_row(table, key, &of(table, value).map_err(io::Error::other)?),
+            None => self.digest.add_row(&[table.as_bytes(), key, value]),
         }
         Ok(())
     }

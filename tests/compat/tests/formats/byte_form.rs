@@ -62,7 +62,7 @@ fn all_messages() -> Vec<Message<Kv>> {
         DigestStatus::Failed("no disk".into()),
         DigestStatus::Recorded,
     ]
-    .map(|status| Compare::Status { number: 3, schema: 2, status })
+    .map(|status| Compare::Status { number: 3, schema: 2, status, layouts: Box::default() })
     .into_iter()
     .chain([Compare::Request { number: 3, index: 900 }, Compare::Verdict { number: 3, has_diverged: true }])
     .map(|message| Body::Compare(message.into()));

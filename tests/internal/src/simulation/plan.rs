@@ -261,6 +261,7 @@ fn config(rng: &mut Rng, features: Features) -> Config {
         (defaults.uncommitted_bytes_max, defaults.command_bytes_max)
     };
     Config {
+        compare_interval_ms: None,
         election_timeout_ms,
         uncommitted_bytes_max,
         command_bytes_max,

@@ -3,6 +3,7 @@
 //! Tests run on tokio's paused clock, so the machine's speed cannot affect their timeouts. Real time is only for tests
 //! that need sockets or several threads. A test with clients that never wait for a timer must call [`run_clock`].
 
+mod added_field;
 mod apply_failure;
 mod catch_up;
 mod churn;

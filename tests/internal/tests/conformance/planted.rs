@@ -41,7 +41,7 @@ fn network_suite_catches_every_planted_bug() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(broken_network::run_suite())
     };
-    assert_eq!(measure(&checks, 4, &suite), 1027);
+    assert_eq!(measure(&checks, 4, &suite), 1031);
 }
 
 #[test]

@@ -161,7 +161,8 @@ async fn serves(cluster: &SimCluster<Skewed>, id: u64) -> bool {
     let found = (outcomes, backup, raft.metrics().health().own().fault);
     let refusals =
         (vec![Err(ReadError::Diverged); 6], Err(SnapshotError::Diverged), Some(HealthFault::Diverged));
-    assert!(found == refusals || found == (vec![Ok(()); 6], Ok(()), None), "node {id}: {found:?}");
+    let fault = (raft.metrics().has_diverged() == Some(true)).then_some(HealthFault::Diverged);
+    assert!(found == refusals || found == (vec![Ok(()); 6], Ok(()), fault), "node {id}: {found:?}");
     found != refusals
 }
 
@@ -237,16 +238,38 @@ fn diverged_node_serves_nothing_even_after_a_crash_until_an_operator_clears_it()
 }
 
 #[test]
-fn without_a_majority_the_leader_serves_and_followers_refuse_for_one_term() {
+fn without_a_majority_another_node_serves_only_while_the_leader_cannot() {
     let sim = Sim::new(10);
     sim.run(async {
         let cluster = cluster(&sim, 3).await;
         compare_after(&cluster, "skew", "23").await;
-        assert_eq!((serving(&cluster).await, cluster.leader().await), (vec![1], 1));
-        cluster.raft(2).write(put("any", "")).await.unwrap();
-        cluster.raft(1).transfer_leadership(Some(2)).await.unwrap();
-        sim.world().let_pass(Duration::from_millis(100)).await;
-        assert_eq!(serving(&cluster).await, [1, 2, 3]);
+        let transfer = cluster.raft(1).transfer_leadership(Some(2)).await;
+        assert_eq!(transfer, Err(TransferError::Declined { target: 2 }));
+        assert_eq!(serving(&cluster).await, [1]);
+
+        cluster.machine_faults(1).stall();
+        let first = cluster.raft(1);
+        sim.world().spawn(async move { drop(first.write(put("any", "")).await) });
+        sim.world().let_pass(Duration::from_secs(5)).await;
+        let leader = cluster.leader().await;
+        assert_ne!(leader, 1, "its `apply` hangs");
+        assert_eq!(serving(&cluster).await, [leader]);
+        cluster.machine_faults(1).release();
+        sim.world().let_pass(Duration::from_secs(10)).await;
+        assert_eq!(serving(&cluster).await, [1]);
+    });
+}
+
+#[test]
+fn diverged_node_disputes_no_other_state() {
+    let sim = Sim::new(13);
+    sim.run(async {
+        let cluster = cluster(&sim, 5).await;
+        compare_after(&cluster, "skew", "3").await;
+        cluster.kill(4);
+        cluster.kill(5);
+        assert_eq!(compare_after(&cluster, "any", "").await.majority, None);
+        assert_eq!(serving(&cluster).await, [1, 2]);
     });
 }
 

@@ -14,6 +14,7 @@ mod leases;
 mod liveness;
 mod lost_disks;
 mod many_groups;
+mod one_verdict;
 mod replay;
 mod sessions;
 mod splitting;

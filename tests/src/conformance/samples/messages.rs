@@ -4,9 +4,9 @@
 //! one has no sample.
 
 use openconsensus::wire::{
-    AppendResult, Body, Compare, DigestStatus, HealthReport, HostIdentity, HostMessage, NodeIdentity,
-    Quiesce, ReceivedSnapshot, Recipient, Route, SnapshotPart, Speed, TransferRejection, TransferStatus,
-    VoteKind, VoterClock, WriteRejection, WriteResult,
+    AppendResult, Body, Compare, DigestStatus, HealthReport, HostIdentity, HostMessage, Layouts,
+    NodeIdentity, Quiesce, ReceivedSnapshot, Recipient, Route, SnapshotPart, Speed, TransferRejection,
+    TransferStatus, VoteKind, VoterClock, WriteRejection, WriteResult,
 };
 use openconsensus::{
     ChangeMembershipError, Condition, DeploymentId, Entries, Entry, HealthFault, InstallSnapshot,
@@ -281,6 +281,7 @@ impl<C: TypeConfig> Values<'_, C> {
                 number: self.number(),
                 schema: self.number() as u32,
                 status,
+                layouts: Layouts(std::array::from_fn(|_| self.bits() as u32)).into(),
             }));
         }
         bodies

@@ -53,7 +53,11 @@ where
         ("the digest after a restart", &mut subject),
         ("the digest of another instance with other batches", &mut one_batch),
     ] {
-        ensure_eq(what, ensure_ok(what, other.machine().state_digest().await)?, late)?;
+        let digest = ensure_ok(what, other.machine().state_digest().await)?;
+        let expected = format!(
+            "{late}; if a row encodes equal values differently, as a `HashMap` does, digest the decoded rows with `row_digest`"
+        );
+        ensure(digest == late, format!("{what}: {digest}"), expected)?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@
 //! proves that it can decode them, and is resent if a later status shows that it was lost. The leader takes part like
 //! any other member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::config::ValidConfig;
@@ -31,14 +31,17 @@ pub(super) struct Coordinator<C: TypeConfig> {
     id: C::NodeId,
     membership: Membership<C>,
     members: BTreeMap<C::NodeId, Member>,
-    /// The number and index of the current request. Before the first attempt, the number is that of an earlier comparison.
-    pub(super) number: u64,
+    /// The number and index of the current request. Before the first attempt, the number is at least that of any earlier one.
+    number: u64,
     index: Index,
     attempts: u32,
     /// Set in step 3.
     result: Option<Comparison<C>>,
     /// Whether to skip step 3 and the log event, unless replicas differ.
     pub(super) is_quiet: bool,
+    /// Whether the leader had a verdict before, and the members that had diverged.
+    pub(super) has_verdict: bool,
+    pub(super) diverged: BTreeSet<C::NodeId>,
     /// The end of step 1.
     first_attempt: Instant,
     pub(super) next_poll: Instant,
@@ -55,12 +58,13 @@ struct Member {
 }
 
 impl<C: TypeConfig> Coordinator<C> {
+    /// `sequence` must grow with each comparison of a term.
     pub(super) fn new(
         now: Instant,
         id: C::NodeId,
         membership: &Membership<C>,
         config: &ValidConfig,
-        number: u64,
+        sequence: u32,
     ) -> Self {
         let member = |id: &C::NodeId| {
             (*id, Member { last_response: now, schema: None, status: DigestStatus::Pending })
@@ -71,11 +75,13 @@ impl<C: TypeConfig> Coordinator<C> {
                 membership.nodes().keys().filter(|id| !membership.is_witness(**id)).map(member),
             ),
             membership: membership.clone(),
-            number,
+            number: u64::from(sequence) * u64::from(ATTEMPTS_MAX),
             index: 0,
             attempts: 0,
             result: None,
             is_quiet: false,
+            has_verdict: false,
+            diverged: BTreeSet::new(),
             first_attempt: now + Duration::from_millis(config.election_timeout_ms_max()),
             next_poll: now,
             poll_interval: Duration::from_millis(config.heartbeat_interval_ms()),
@@ -100,7 +106,7 @@ impl<C: TypeConfig> Coordinator<C> {
                 member.status = DigestStatus::Recorded;
                 return None;
             }
-            return verdict(result, self.number, from);
+            return self.verdict(result, from);
         }
         if self.attempts == 0 || member.status != DigestStatus::Pending {
             return None;
@@ -160,9 +166,7 @@ impl<C: TypeConfig> Coordinator<C> {
             return;
         }
         for id in self.members.keys() {
-            out.extend(
-                verdict(&result, self.number, *id).map(|verdict| (*id, Body::Compare(verdict.into()))),
-            );
+            out.extend(self.verdict(&result, *id).map(|verdict| (*id, Body::Compare(verdict.into()))));
         }
         if result.diverged().is_empty() {
             tracing::info!(name: "raft.compare", node = %self.id, %result, "compared the replicas");
@@ -180,7 +184,7 @@ impl<C: TypeConfig> Coordinator<C> {
     fn awaited(&self, now: Instant) -> impl Iterator<Item = &Member> {
         let is_outstanding = |id: C::NodeId, member: &Member| match &self.result {
             None => member.status == DigestStatus::Pending,
-            Some(result) => member.status != DigestStatus::Recorded && result.verdict(id).is_some(),
+            Some(result) => member.status != DigestStatus::Recorded && self.verdict(result, id).is_some(),
         };
         let responsive =
             self.members.iter().filter(move |(_, member)| now < member.last_response + self.silence_max);
@@ -210,12 +214,19 @@ impl<C: TypeConfig> Coordinator<C> {
             return result.clone();
         }
         let own = self.members.get(&self.id).map(|own| &own.status);
+        let done = |status: &DigestStatus| if let DigestStatus::Done(it) = status { Some(*it) } else { None };
+        let model = own.into_iter().chain(self.members.values().map(|member| &member.status)).find_map(done);
         let digest = |member: &Member| match (&member.status, member.schema) {
             (_, None) if self.first_attempt <= now => Err(NoDigest::Unreachable),
             (status @ DigestStatus::Done(_), Some(newest))
                 if newest != C::SCHEMA.newest() && own != Some(status) =>
             {
                 Err(NoDigest::OtherSchema { newest })
+            }
+            (DigestStatus::Done(digest), _)
+                if model.is_some_and(|it| it != *digest && !it.layouts.is_comparable(&digest.layouts)) =>
+            {
+                Err(NoDigest::OtherTypes)
             }
             (DigestStatus::Done(digest), _) => Ok(*digest),
             (DigestStatus::Missed, _) => Err(NoDigest::Missed),
@@ -227,15 +238,21 @@ impl<C: TypeConfig> Coordinator<C> {
         let digests = inserted(self.members.iter().map(|(id, member)| (*id, digest(member))));
         Comparison::new(self.index, digests, &self.membership)
     }
-}
 
-/// What member `id` learns of the `result` of request `number`, if that shows anything of its state.
-fn verdict<C: TypeConfig>(result: &Comparison<C>, number: u64, id: C::NodeId) -> Option<Compare> {
-    let has_diverged = result.verdict(id)?;
-    Some(match result.majority {
-        Some(_) => Compare::Verdict { number, has_diverged },
-        None => Compare::NoMajority { number },
-    })
+    /// What member `id` learns of the `result`, if that shows anything of its state.
+    fn verdict(&self, result: &Comparison<C>, id: C::NodeId) -> Option<Compare> {
+        let (number, has_diverged) = (self.number, result.verdict(id)?);
+        if let Some(majority) = result.majority {
+            // A sole voter always agrees with itself.
+            let is_seconded = 1 < result.digests.values().flatten().filter(|it| **it == majority).count();
+            return (is_seconded || !self.has_verdict).then_some(Compare::Verdict { number, has_diverged });
+        }
+        // A state that is known to differ disputes no other, and a leader with such a state is not the one to serve on.
+        let trusted =
+            result.digests.iter().filter(|(id, _)| !self.diverged.contains(id)).flat_map(|(_, it)| it);
+        let is_disputed = trusted.clone().zip(trusted.skip(1)).any(|(one, next)| one != next);
+        (is_disputed && !self.diverged.contains(&self.id)).then_some(Compare::NoMajority { number })
+    }
 }
 
 #[cfg(test)]

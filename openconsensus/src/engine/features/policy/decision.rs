@@ -179,12 +179,18 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 voters.retain(|id| self.condition(*id).is_some_and(is_ready));
                 self.transfer(trouble, voters).unwrap_or(Decision::Stay)
             }
-            Trouble::ApplyLate { delay, applied, .. } => {
+            Trouble::ApplyLate { delay, applied, fault } => {
                 let is_faster =
                     |peer: &PeerStatus| peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay;
                 // A voter whose report has not arrived may be working on the same long command.
                 let is_better = |peer: &PeerStatus| is_faster(peer) && Some(applied) < peer.health().applied;
+                // A voter whose state is disputed declines a transfer, but serves once it is elected.
+                let may_serve =
+                    |peer: &PeerStatus| peer.has_diverged() && peer.can_take_over() && is_better(peer);
+                let yields =
+                    fault == HealthFault::ApplyStalled && self.voters.iter().any(|(_, it)| may_serve(it));
                 self.transfer_or_step_down(trouble, &|_, peer| is_better(peer))
+                    .or(yields.then_some(Decision::StepDown(trouble, None)))
                     .unwrap_or_else(|| self.make_way(trouble, is_faster))
             }
             Trouble::Diverged => self.replace_diverged_leader(),

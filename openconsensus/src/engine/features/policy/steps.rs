@@ -13,7 +13,7 @@ impl<C: TypeConfig> Engine<C> {
     /// The health of this node and, if it leads, of its peers.
     pub fn health(&self, now: Instant) -> Health<C> {
         let mut health = self.policy.health(&self.node_view(now));
-        let diverged = self.is_state_suspect().then_some(HealthFault::Diverged);
+        let diverged = self.has_verdict().then_some(HealthFault::Diverged);
         health.own.fault = self.loss_fault().or(diverged).or(health.own.fault).or(self.rival_fault(now));
         health
     }

@@ -64,7 +64,7 @@ impl<C: TypeConfig> Engine<C> {
             self.stop_for_conflict(now, named, unverifiable_snapshot(snapshot.leader, named));
             return self.reply(request, self.install_rejection());
         }
-        if self.is_state_suspect() {
+        if self.has_verdict() {
             // That state may be the only good one, so only an operator gives it up.
             self.counters.snapshots_refused += 1;
             return self.reply(request, self.install_rejection());

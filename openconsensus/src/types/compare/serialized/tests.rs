@@ -88,7 +88,7 @@ fn an_unwanted_digest_ends_early() {
 }
 
 #[test]
-fn set_of_unknown_order_has_no_digest() {
+fn order_of_a_set_without_parameters_is_ignored() {
     struct TagSet(SharedHashSet<u32>);
 
     impl Serialize for TagSet {
@@ -97,9 +97,67 @@ fn set_of_unknown_order_has_no_digest() {
         }
     }
 
-    let tags = || TagSet(SharedHashSet([1, 2].into()));
-    for result in [StateDigest::of(&tags()), StateDigest::of(&vec![Box::new(tags())])] {
-        assert!(result.unwrap_err().to_string().contains("TagSet"));
-    }
-    assert!(!may_be_unordered("smallvec::SmallVec<app::TagSet>"));
+    let tags = || TagSet(SharedHashSet((0..40).collect()));
+    assert_eq!(of(tags()), of(tags()));
+    assert_eq!(of(vec![Box::new(tags())]), of(vec![Box::new(tags())]));
+    assert!(!is_unordered("smallvec::SmallVec<app::TagSet>", true));
+}
+
+/// Two builds of the same types. The second has added a field to each.
+macro_rules! build {
+    ($name:ident $(, $added:ident)?) => {
+        mod $name {
+            #[derive(Default, serde::Serialize)]
+            pub(super) struct Row {
+                #[serde(skip_serializing_if = "Option::is_none")]
+                pub(super) limit: Option<u8>,
+                $(pub(super) $added: u8,)?
+            }
+
+            #[derive(Default, serde::Serialize)]
+            pub(super) struct Pair(u8, $(#[doc = stringify!($added)] u8,)? u8);
+
+            #[derive(Default, serde::Serialize)]
+            pub(super) struct Flat {
+                #[serde(flatten)]
+                row: Row,
+            }
+
+            #[derive(serde::Serialize)]
+            #[serde(tag = "kind")]
+            enum Event {
+                Opened { id: u8 },
+                Closed { id: u8, $($added: u8,)? },
+            }
+
+            pub(super) fn events() -> impl serde::Serialize {
+                [Event::Opened { id: 1 }, Event::Closed { id: 1, $($added: 0,)? }]
+            }
+        }
+    };
+}
+
+build!(old);
+build!(new, added);
+
+fn prove_different(one: StateDigest, other: StateDigest) -> bool {
+    assert_eq!(one.layouts.is_comparable(&other.layouts), other.layouts.is_comparable(&one.layouts));
+    one != other && one.layouts.is_comparable(&other.layouts)
+}
+
+#[test]
+fn an_added_field_proves_no_difference() {
+    assert!(!prove_different(of([old::Row::default()]), of([new::Row::default()])));
+    assert!(!prove_different(of(old::Pair::default()), of(new::Pair::default())));
+    assert!(!prove_different(of(old::Flat::default()), of(new::Flat::default())));
+    assert!(!prove_different(of(old::events()), of(new::events())));
+    assert!(!prove_different(of(7), StateDigest::from_bits(7)), "a build that digests bytes");
+}
+
+#[test]
+fn missing_rows_and_skipped_fields_prove_a_difference() {
+    let row = |limit| old::Row { limit };
+    assert!(prove_different(of(vec![row(None)]), of(Vec::<old::Row>::new())));
+    assert!(prove_different(of(row(None)), of(row(Some(1)))));
+    assert!(prove_different(of(HashMap::from([("a", row(None))])), of(HashMap::from([("b", row(None))]))));
 }

@@ -158,7 +158,9 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
         }
         Some(Value::Number(_)) if is(&["zones.commit"]) => all.push(Constant(json!(1))),
         // These have at most 32 bits.
-        Some(Value::Number(_)) if is(&["schema", "apply_delay_ms", "Buckets.first", "digests.*"]) => {
+        Some(Value::Number(_))
+            if is(&["schema", "apply_delay_ms", "Buckets.first", "digests.*", "layouts.*"]) =>
+        {
             all.extend([Constant(json!(0)), Narrowed(16)])
         }
         Some(Value::Number(number)) if number.is_f64() || is(&["application_data.*"]) => {
