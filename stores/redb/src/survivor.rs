@@ -121,6 +121,8 @@ fn inspect_wal<C: SendConfig, K: EntryCodec<C>>(
             voted_for: None,
             commit: group.commit,
             store: group.store,
+            diverged_at: group.diverged_at,
+            disputed_at: group.disputed_at,
             ..HardState::default()
         },
         purged: group.purged,

@@ -65,6 +65,10 @@ pub struct GroupContent {
     pub commit: Index,
     /// The store id.
     pub store: StoreId,
+    /// As in the [`HardState`](openconsensus::HardState).
+    pub diverged_at: Option<Index>,
+    /// As in the [`HardState`](openconsensus::HardState).
+    pub disputed_at: Option<Index>,
 }
 
 impl GroupContent {
@@ -73,10 +77,11 @@ impl GroupContent {
             purged,
             last,
             commit_hint,
-            hard_state: RawHardState { term, commit, vote, store, .. },
+            hard_state: RawHardState { term, commit, vote, store, later },
         } = meta;
         let (commit, store) = (commit.max(commit_hint), StoreId::new(store));
-        Self { group, purged, last, term, vote, commit, store }
+        let (diverged_at, disputed_at) = later.map_or((None, None), |it| (it.diverged_at, it.disputed_at));
+        Self { group, purged, last, term, vote, commit, store, diverged_at, disputed_at }
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use futures::executor::block_on;
-use openconsensus::{LogId, PostcardCodec, RaftLogStorage};
+use openconsensus::{HardState, LogId, PostcardCodec, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, OpenError, Survivor};
@@ -79,6 +79,20 @@ fn state_without_a_log_counts_up_to_its_applied_index() {
     assert_eq!(Survivor::latest(&found).unwrap().unwrap().place, 0);
     fs::remove_dir_all(corrupted.path().join("log")).unwrap();
     assert!(inspect(corrupted.path()).log_lost.unwrap().to_string().contains("the log is missing"));
+}
+
+#[test]
+fn in_a_tie_a_diverged_survivor_loses() {
+    let [diverged, healthy] = nodes(10, 4);
+    let (mut log, state) =
+        openconsensus_redb::StoresBuilder::with_codec(diverged.path(), &identity(), PostcardCodec)
+            .open(KvApplication)
+            .unwrap();
+    block_on(log.save_hard_state(HardState { term: 1, diverged_at: Some(4), ..HardState::default() }))
+        .unwrap();
+    drop((log, state));
+    let found = [inspect(diverged.path()), inspect(healthy.path())];
+    assert_eq!(Survivor::latest(&found).unwrap().unwrap().place, 1);
 }
 
 #[test]
