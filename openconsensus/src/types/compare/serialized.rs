@@ -277,8 +277,11 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
         self.open_struct(name, variant, len)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a, 'b>, CodecError> {
-        self.open(b'{', "", true)
+    fn serialize_map(self, len: Option<usize>) -> Result<Compound<'a, 'b>, CodecError> {
+        let map = self.open(b'{', "", true)?;
+        // A struct with `flatten` has no length, and a layout even if it skips all fields.
+        map.digester.layout = len.is_none().into();
+        Ok(map)
     }
 
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Compound<'a, 'b>, CodecError> {
