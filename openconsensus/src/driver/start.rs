@@ -181,9 +181,8 @@ async fn start<C: TypeConfig>(
     admission.applied(sessions.as_ref().map_or(1, Sessions::schema_version));
     let (shared, _guard) =
         Shared::new(id, &worker.resources, sessions.is_some(), admission, config, engine.metrics(now));
-    avoid_replay(&state_machine, sessions.as_ref(), &mut engine, &shared);
+    describe_state(&state_machine, sessions.as_ref(), &mut engine, &shared);
     shared.applied_time_ms.store(applied.time.as_millis(), Ordering::Release);
-    shared.digests_values.store(sessions.as_ref().is_some_and(|it| it.digests_values), Ordering::Relaxed);
     publish_fault(&engine, &shared, now);
     let catch_up = catch_up(cached.log.clone());
     let first_flush = FirstFlush::begin(flush, &applied, &runtime, &shared)?;
@@ -232,13 +231,14 @@ fn begin_start_wait<C: TypeConfig>(
     }
 }
 
-/// Passes on that the state machine avoids a replay. Its `sessions` may say so through a wrapper that omits that method.
-fn avoid_replay<C: TypeConfig>(
+/// Passes on that the state machine digests values, or avoids a replay. Its `sessions` may say so through a wrapper that omits a method.
+fn describe_state<C: TypeConfig>(
     state_machine: &impl RaftStateMachine<C>,
     sessions: Option<&Sessions<C>>,
     engine: &mut Engine<C>,
     shared: &Shared<C>,
 ) {
+    shared.digests_values.store(sessions.is_some_and(|it| it.digests_values), Ordering::Relaxed);
     if state_machine.avoids_replay() || sessions.is_some_and(|sessions| sessions.avoids_replay) {
         engine.start_empty_peers_from_snapshots();
         shared.avoids_replay.store(true, Ordering::Relaxed);
