@@ -12,6 +12,8 @@ mod fields;
 pub(crate) mod form;
 mod guard;
 #[cfg(feature = "msgpack")]
+mod items;
+#[cfg(feature = "msgpack")]
 mod msgpack;
 #[cfg(any(feature = "msgpack", feature = "postcard"))]
 mod notes;

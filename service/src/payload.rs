@@ -38,10 +38,11 @@ impl Payload {
     /// Decodes a command or query. It fails if the type would drop a field.
     pub(crate) fn parse<T: Serialize + DeserializeOwned>(&self, encoding: Encoding) -> Result<T, String> {
         let bytes = self.bytes()?;
-        let strict = MessagePackOptions::default();
         let parsed = catch_panic(|| match encoding {
             Encoding::Json => json::decode(bytes),
-            Encoding::MessagePack => strict.decode_exact(bytes, &self.supplement).map_err(|error| error.0),
+            Encoding::MessagePack => {
+                request_options().decode_exact(bytes, &self.supplement).map_err(|error| error.0)
+            }
         });
         // The codec's advice is for the author of the type, not for a caller.
         parsed.map_err(|text| text.split("; a renamed field needs").next().unwrap_or_default().to_owned())
@@ -65,6 +66,13 @@ impl Payload {
 
         options.decode_exact(self.bytes()?, &self.supplement).map_err(|error| error.0)
     }
+}
+
+/// A client may repeat an item of a set. The log stores the decoded command, so no replica sees the duplicate.
+fn request_options() -> MessagePackOptions {
+    let mut options = MessagePackOptions::default();
+    options.drops_duplicates = true;
+    options
 }
 
 /// Rejects a command that exceeds `limit` even at its most compact, before decoding takes many times its size in memory.

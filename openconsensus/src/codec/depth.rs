@@ -83,9 +83,10 @@ impl<E: Error> Error for Aligned<E> {
 }
 
 macro_rules! forward_deserialize {
-    ($($method:ident($($argument:ident: $type:ty),*))*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) $(=> $note:ident)?)*) => {$(
         #[inline]
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
+            $(self.notes.inspect(|notes| notes.$note());)?
             let visitor = self.same_level(visitor);
             self.inner.$method($($argument,)* visitor).map_err(Aligned)
         }
@@ -102,25 +103,15 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_f32() deserialize_f64() deserialize_char() deserialize_str() deserialize_string()
         deserialize_bytes() deserialize_byte_buf() deserialize_option() deserialize_unit()
         deserialize_newtype_struct(name: &'static str)
-        deserialize_seq() deserialize_tuple(len: usize)
+        deserialize_seq() => expect_items
+        deserialize_tuple(len: usize)
         deserialize_tuple_struct(name: &'static str, len: usize)
-        deserialize_map()
+        deserialize_map() => expect_items
         deserialize_struct(name: &'static str, fields: &'static [&'static str])
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
         deserialize_identifier()
-    }
-
-    #[inline]
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        self.notes.inspect(|notes| notes.buffer_value());
-        let visitor = self.same_level(visitor);
-        self.inner.deserialize_any(visitor).map_err(Aligned)
-    }
-
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        self.notes.inspect(|notes| notes.ignore_value());
-        let visitor = self.same_level(visitor);
-        self.inner.deserialize_ignored_any(visitor).map_err(Aligned)
+        deserialize_any() => buffer_value
+        deserialize_ignored_any() => ignore_value
     }
 
     #[inline]
@@ -195,12 +186,14 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
 
     #[inline]
     fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<V::Value, A::Error> {
+        self.notes.inspect(|notes| notes.read_items(elements.size_hint()));
         let elements = self.same_level(elements);
         self.inner.visit_seq(elements).map_err(Aligned::into_inner)
     }
 
     #[inline]
     fn visit_map<A: MapAccess<'de>>(self, pairs: A) -> Result<V::Value, A::Error> {
+        self.notes.inspect(|notes| notes.read_items(pairs.size_hint()));
         let pairs = self.same_level(pairs);
         self.inner.visit_map(pairs).map_err(Aligned::into_inner)
     }

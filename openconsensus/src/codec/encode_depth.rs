@@ -67,11 +67,12 @@ macro_rules! forward_scalars {
 }
 
 macro_rules! forward_compounds {
-    ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident)*) => {$(
+    ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident $(, $length:ident)?;)*) => {$(
         type $compound = Limited<'a, S::$compound>;
 
         #[inline]
         fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
+            $(self.notes.inspect(|notes| notes.note_length($length));)?
             Ok(Limited { inner: self.inner.$method($($argument),*)?, levels: self.levels, somes: 0, notes: self.notes })
         }
     )*};
@@ -92,13 +93,13 @@ impl<'a, S: Serializer> Serializer for Limited<'a, S> {
     }
 
     forward_compounds! {
-        serialize_seq(len: Option<usize>) -> SerializeSeq
-        serialize_tuple(len: usize) -> SerializeTuple
-        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct
-        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant
-        serialize_map(len: Option<usize>) -> SerializeMap
-        serialize_struct(name: Name, len: usize) -> SerializeStruct
-        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant
+        serialize_seq(len: Option<usize>) -> SerializeSeq, len;
+        serialize_tuple(len: usize) -> SerializeTuple;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant;
+        serialize_map(len: Option<usize>) -> SerializeMap, len;
+        serialize_struct(name: Name, len: usize) -> SerializeStruct;
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
     }
 
     #[inline]

@@ -34,16 +34,12 @@ pub(super) type Recode<'a> = &'a dyn Fn(&[u8]) -> Option<Vec<u8>>;
 /// The name of a field of `stored` that was dropped, and that `unknown` does not allow to drop. `kept` is the encoding of the value
 /// that was decoded from `stored`, with `notes`.
 pub(super) fn find_dropped(
-    stored: &[u8],
-    kept: &[u8],
+    stored: Raw<'_>,
+    kept: Raw<'_>,
     notes: &Notes,
     unknown: UnknownFields,
     recode: Recode<'_>,
 ) -> Option<String> {
-    let (stored, kept) = (Raw(stored), Raw(kept));
-    if stored == kept || stored.digest() == kept.digest() {
-        return None;
-    }
     let mut walk = Walk {
         stored,
         kept,
@@ -215,10 +211,8 @@ impl<'a> Walk<'a> {
             Some((_, fate)) if always <= probed.len() => return *fate,
             Some(_) | None => {}
         }
-        let start = value.0.as_ptr().addr() - self.stored.0.as_ptr().addr();
-        let (before, after) = (&self.stored.0[..start], &self.stored.0[start + value.0.len()..]);
         let changes_nothing = |probe| {
-            (self.recode)(&[before, probe, after].concat())
+            (self.recode)(&self.stored.replace(value, probe))
                 .is_some_and(|kept| Raw(&kept).digest() == self.kept.digest())
         };
         let fate = if changes_nothing(PROBE) {

@@ -15,7 +15,7 @@ use crate::types::{CodecError, Membership, TypeConfig};
 /// `i128` under `untagged`, `tag` or `flatten`, which serde cannot read; or more than 128 levels of nesting.
 ///
 /// Decoding fails if a command, response or node has a field that its type does not know: see [`UnknownFields`] and
-/// [`RemovedField`](crate::RemovedField).
+/// [`RemovedField`](crate::RemovedField). It also fails if the type would drop items, as a set does with the duplicates of a stored list.
 ///
 /// A command is three consecutive values: its [version](TypeConfig::command_version), the newest version of the writer's
 /// [schema](TypeConfig::SCHEMA), and the command.
@@ -32,7 +32,7 @@ impl MessagePackCodec {
         STRICT.encode(value, out)
     }
 
-    /// Decodes the value that fills `bytes`, and **drops unknown fields**. For stored or replicated data, use
+    /// Decodes the value that fills `bytes`, and **drops unknown fields and duplicates**. For stored or replicated data, use
     /// [`MessagePackOptions::decode`].
     ///
     /// # Errors
@@ -43,8 +43,11 @@ impl MessagePackCodec {
     }
 }
 
-const STRICT: MessagePackOptions =
-    MessagePackOptions { levels_max: depth::LEVELS_MAX, unknown_fields: UnknownFields::Reject };
+const STRICT: MessagePackOptions = MessagePackOptions {
+    levels_max: depth::LEVELS_MAX,
+    unknown_fields: UnknownFields::Reject,
+    drops_duplicates: false,
+};
 
 /// A new build writes the new fields of `Node`, still unset, into every membership of a rolling upgrade.
 const NODES: MessagePackOptions =

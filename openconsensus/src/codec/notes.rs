@@ -13,6 +13,11 @@ pub(super) struct Notes {
     ignored: RefCell<Vec<usize>>,
     has_ignored: Cell<bool>,
     is_buffered: Cell<bool>,
+    /// Set from the request for a sequence or map until its visit. A tuple or struct has no items to drop.
+    expects_items: Cell<bool>,
+    has_several_items: Cell<bool>,
+    /// A hash of the lengths of all sequences and maps, in any order.
+    lengths: Cell<u64>,
     /// How many nils have passed.
     pub(super) nils: Cell<u64>,
     /// MessagePack writes `Some(x)` as `x`. These are the number of each nil that was inside a `Some`, and inside how many.
@@ -35,6 +40,26 @@ impl Notes {
         self.is_buffered.set(true);
     }
 
+    #[inline]
+    pub(super) fn expect_items(&self) {
+        self.expects_items.set(true);
+    }
+
+    #[inline]
+    pub(super) fn read_items(&self, length: Option<usize>) {
+        if self.expects_items.take() {
+            self.has_several_items.update(|has| has || Some(1) < length);
+            self.note_length(length);
+        }
+    }
+
+    #[inline]
+    pub(super) fn note_length(&self, length: Option<usize>) {
+        const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+        let spread = (length.unwrap_or(0) as u64).wrapping_mul(ODD);
+        self.lengths.update(|sum| sum.wrapping_add((spread ^ spread >> 32).wrapping_mul(ODD)));
+    }
+
     /// Returns how many `Some` were around the nil that was just read.
     pub(super) fn read_nil(&self) -> u8 {
         let (number, somes) = (self.nils.replace(self.nils.get() + 1), self.somes.borrow());
@@ -54,6 +79,15 @@ impl Notes {
     /// Whether the type asked for every value by its kind, so that it cannot have dropped one.
     pub(super) fn has_read_all(&self) -> bool {
         !self.has_ignored.get() && !self.is_buffered.get()
+    }
+
+    /// Whether the type may have dropped items. `write` serializes the value with the notes that it gets.
+    pub(super) fn may_lack_items(&self, write: impl FnOnce(&Self)) -> bool {
+        self.has_several_items.get() && {
+            let written = Self::default();
+            write(&written);
+            written.lengths != self.lengths
+        }
     }
 
     /// Whether the type took some value without naming its kind, and could ignore it later.

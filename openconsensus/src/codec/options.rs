@@ -6,11 +6,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::notes::Notes;
-use super::{depth, encode_depth, equivalence, fields};
+use super::raw::Raw;
+use super::{depth, encode_depth, equivalence, fields, items};
 use crate::types::CodecError;
 
 /// Encodes and decodes values in the format of [`MessagePackCodec`](crate::MessagePackCodec), for stores, state machines and networks.
-/// Unlike [`MessagePackCodec::decode`](crate::MessagePackCodec::decode), it rejects a field that the type does not know.
+/// Unlike [`MessagePackCodec::decode`](crate::MessagePackCodec::decode), it rejects a field that the type does not know, and items that it
+/// would drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessagePackOptions {
@@ -19,6 +21,9 @@ pub struct MessagePackOptions {
     pub levels_max: u32,
     /// What decoding does with a field that the type does not know.
     pub unknown_fields: UnknownFields,
+    /// Whether a set or map may drop items that it takes for duplicates. The default is `false`. Set it for a client's request, but not
+    /// for stored data.
+    pub drops_duplicates: bool,
 }
 
 /// What decoding does with a field that the type does not know. A [`RemovedField`](crate::RemovedField) is known.
@@ -31,13 +36,17 @@ pub enum UnknownFields {
     /// Also drops zero, false, and an empty string, sequence or map, if the type fills in no default at all. `Some(0)` looks like 0, so
     /// use it only where the writer promises that its new fields are unused.
     RejectUnlessEmpty,
-    /// Drops it.
+    /// Drops it, and also [duplicates](MessagePackOptions::drops_duplicates).
     Ignore,
 }
 
 impl Default for MessagePackOptions {
     fn default() -> Self {
-        Self { levels_max: depth::LEVELS_MAX + 32, unknown_fields: UnknownFields::Reject }
+        Self {
+            levels_max: depth::LEVELS_MAX + 32,
+            unknown_fields: UnknownFields::Reject,
+            drops_duplicates: false,
+        }
     }
 }
 
@@ -66,7 +75,7 @@ impl MessagePackOptions {
     ///
     /// # Errors
     ///
-    /// The bytes do not encode such a value, it is nested too deep, or it has an unknown field.
+    /// The bytes do not encode such a value, it is nested too deep, or the type would drop a field or an item.
     pub fn decode<T: Serialize + DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CodecError> {
         self.decode_with_advice(bytes, "")
     }
@@ -95,18 +104,18 @@ impl MessagePackOptions {
     where
         T: Serialize + DeserializeOwned,
     {
-        let value = self.decode(bytes)?;
         if supplement.is_empty() {
-            return Ok(value);
+            return self.decode(bytes);
         }
         // The search for unknown fields changes the bytes, and with them the numbers of the nils, so it has a pass of its own.
-        drop(value);
+        // In that pass, `None` and `Some(None)` are duplicates.
+        Self { drops_duplicates: true, ..*self }.decode::<T>(bytes)?;
         let (nils, notes) = Self::decode_supplement(supplement)?;
         let value = read(bytes, self.levels_max, Some(&notes))?;
         if notes.nils.get() != nils {
             return Err(CodecError(format!("the type read {} of {nils} null values", notes.nils.get())));
         }
-        Ok(value)
+        self.check(bytes, &value, &notes, None).map(|()| value)
     }
 
     /// Whether both values serialize the same variants, fields and scalars, in any order within maps and sequences. Unlike `==`, it
@@ -121,22 +130,51 @@ impl MessagePackOptions {
     {
         let notes = Notes::default();
         let value = read(bytes, self.levels_max, Some(&notes))?;
-        if notes.has_read_all() || self.unknown_fields == UnknownFields::Ignore {
-            return Ok(value);
+        self.check(bytes, &value, &notes, Some(advice)).map(|()| value)
+    }
+
+    /// Fails if `value`, which was read from `bytes` with `notes`, lacks some of their items. With `advice` for that error, it also fails for
+    /// a dropped field.
+    fn check<T>(&self, bytes: &[u8], value: &T, notes: &Notes, advice: Option<&str>) -> Result<(), CodecError>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        let write = |written: &Notes| drop(self.write(value, ByteCounter(0), Some(written)));
+        if self.unknown_fields == UnknownFields::Ignore
+            || notes.has_read_all() && (self.drops_duplicates || !notes.may_lack_items(write))
+        {
+            return Ok(());
         }
+        let advice = advice.filter(|_| !notes.has_read_all());
         let encode = |value: &T| {
             let mut kept = Vec::with_capacity(bytes.len());
             self.encode(value, &mut kept).map(|()| kept)
         };
+        let kept = match encode(value) {
+            // An old variant may be only read, and never written.
+            Err(_) if advice.is_none() => return Ok(()),
+            kept => kept?,
+        };
+        let (stored, kept) = (Raw(bytes), Raw(&kept));
+        if stored == kept || stored.digest() == kept.digest() {
+            return Ok(());
+        }
         // A probe is one level deeper than the value that it replaces.
         let recode = |bytes: &[u8]| encode(&read(bytes, self.levels_max.saturating_add(2), None).ok()?).ok();
-        match fields::find_dropped(bytes, &encode(&value)?, &notes, self.unknown_fields, &recode) {
-            None => Ok(value),
-            Some(name) => Err(CodecError(format!(
+        if let Some(advice) = advice
+            && let Some(name) = fields::find_dropped(stored, kept, notes, self.unknown_fields, &recode)
+        {
+            return Err(CodecError(format!(
                 "this program would drop the field or key `{name}`; {advice}a renamed field needs `serde(rename)` or `serde(alias)`, \
                  and a removed one the type `RemovedField`"
-            ))),
+            )));
         }
+        if !self.drops_duplicates && items::are_dropped(stored, kept, &recode) {
+            return Err(CodecError(
+                "this program would drop items of a list or map, as a set does with duplicates; keep a type that holds them all".into(),
+            ));
+        }
+        Ok(())
     }
 
     fn encode_supplement(&self, notes: Notes, out: &mut Vec<u8>) -> Result<(), CodecError> {

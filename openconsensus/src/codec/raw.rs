@@ -53,6 +53,25 @@ impl<'a> Raw<'a> {
         }
     }
 
+    /// The number of elements of an array, or of entries of a map.
+    pub(super) fn len(self) -> usize {
+        let Token { kind, children, .. } = self.token();
+        if kind == Kind::Map { children / 2 } else { children }
+    }
+
+    /// This array or map, with its items `times` times in a row.
+    pub(super) fn repeat(self, times: usize) -> Vec<u8> {
+        let mut items = self.0;
+        let marker = if take_token(&mut items).kind == Kind::Map { 0xdf } else { 0xdd };
+        [&[marker][..], &((self.len() * times) as u32).to_be_bytes(), &items.repeat(times)].concat()
+    }
+
+    /// This value, with `other` in place of `part`, which is a slice of it.
+    pub(super) fn replace(self, part: Self, other: &[u8]) -> Vec<u8> {
+        let start = part.0.as_ptr().addr() - self.0.as_ptr().addr();
+        [&self.0[..start], other, &self.0[start + part.0.len()..]].concat()
+    }
+
     /// The elements of an array, or the keys and values of a map in turn.
     pub(super) fn children(self) -> impl Iterator<Item = Self> {
         let mut rest = self.0;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::iter::Peekable;
 
-use openconsensus::{MessagePackCodec, MessagePackOptions};
+use openconsensus::MessagePackCodec;
 use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde::ser::{SerializeMap, SerializeSeq};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
@@ -31,7 +31,7 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(json: &[u8]) -> Result<T, 
     // This rejects a value of another type before it is copied, and with its position in the text.
     drop(serde_json::from_slice::<T>(json).map_err(|error| error.to_string())?);
     check_keys(json)?;
-    let ViaJson(value) = MessagePackOptions::default().decode(&pack(json)?).map_err(|error| error.0)?;
+    let ViaJson(value) = super::request_options().decode(&pack(json)?).map_err(|error| error.0)?;
     check_wide_integers(json, &|| serde_json::to_vec(&value))?;
     Ok(value)
 }

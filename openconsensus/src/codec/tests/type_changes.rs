@@ -1,7 +1,7 @@
 //! Tests of what one type reads from the MessagePack of another: generated pairs of types, and serde's attributes.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::{self, Debug};
 
 use fastrand::Rng;
@@ -17,7 +17,11 @@ use crate::types::Schema;
 enum Type {
     Scalar,
     List(Box<Self>),
+    /// A list that is read in reverse order, and without duplicates.
+    Set(Box<Self>),
     Map(Box<Self>),
+    /// A map whose keys ignore case.
+    CaselessMap(Box<Self>),
     /// A buffered struct reads all of its content first, as `tag`, `untagged` and `flatten` do.
     Struct {
         fields: Vec<Field>,
@@ -35,6 +39,10 @@ struct Field {
 
 /// Few names and values, so that a field is likely to have a twin that could mask its loss.
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+/// These stand for what a set and a caseless map have dropped.
+const ITEM: &str = "item";
+const KEY: &str = "key";
 
 fn scalar(rng: &mut Rng) -> Value {
     rng.choice([json!(null), json!(0), json!(1), json!(false), json!(true), json!(""), json!("a")]).unwrap()
@@ -59,19 +67,26 @@ impl Type {
     fn value(&self, rng: &mut Rng) -> Value {
         match self {
             Self::Scalar => scalar(rng),
-            Self::List(of) => (0..rng.u8(..3)).map(|_| of.value(rng)).collect(),
-            Self::Map(of) => NAMES[..rng.usize(..3)].iter().map(|key| (*key, of.value(rng))).collect(),
+            Self::List(of) | Self::Set(of) => {
+                let values = [of.value(rng), of.value(rng)];
+                (0..rng.u8(..4)).map(|_| values[rng.usize(..2)].clone()).collect()
+            }
+            Self::Map(of) | Self::CaselessMap(of) => {
+                ["a", "b", "B"][..rng.usize(..4)].iter().map(|key| (*key, of.value(rng))).collect()
+            }
             Self::Struct { fields, .. } => {
                 fields.iter().map(|field| (field.name, field.of.value(rng))).collect()
             }
         }
     }
 
-    /// Renames, aliases, adds, removes, nests or reorders some fields. A struct never reuses a name.
+    /// Renames, aliases, adds, removes, nests or reorders some fields, and narrows some collections. A struct never reuses a name.
     fn change(&mut self, rng: &mut Rng) {
         let fields = match self {
             Self::Scalar => return,
-            Self::List(of) | Self::Map(of) => return of.change(rng),
+            Self::List(of) if rng.bool() => return *self = Self::Set(of.clone()),
+            Self::Map(of) if rng.bool() => return *self = Self::CaselessMap(of.clone()),
+            Self::List(of) | Self::Set(of) | Self::Map(of) | Self::CaselessMap(of) => return of.change(rng),
             Self::Struct { fields, .. } => fields,
         };
         fields.iter_mut().for_each(|field| field.of.change(rng));
@@ -98,6 +113,10 @@ impl Type {
     /// Collects the values that this type has no field for, and the defaults of the fields that `stored` lacks.
     fn compare(&self, stored: &Value, dropped: &mut Vec<Value>, added: &mut Vec<Value>) {
         match (self, stored) {
+            (Self::Set(_), Value::Array(all)) if (1..all.len()).any(|at| all[..at].contains(&all[at])) => {
+                dropped.push(json!(ITEM));
+            }
+            (Self::CaselessMap(_), Value::Object(all)) if all.contains_key("B") => dropped.push(json!(KEY)),
             (Self::List(of), Value::Array(all)) => all.iter().for_each(|one| of.compare(one, dropped, added)),
             (Self::Map(of), Value::Object(all)) => {
                 all.values().for_each(|one| of.compare(one, dropped, added))
@@ -133,9 +152,16 @@ impl<'de> DeserializeSeed<'de> for &Type {
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Value, D::Error> {
         match self {
             Type::Scalar => input.deserialize_option(self),
-            Type::List(_) => input.deserialize_seq(self),
-            Type::Map(_) | Type::Struct { is_buffered: false, .. } => input.deserialize_map(self),
-            Type::Struct { .. } => Value::deserialize(input)?.deserialize_map(self).map_err(D::Error::custom),
+            Type::List(_) | Type::Set(_) => input.deserialize_seq(self),
+            Type::Map(_) | Type::CaselessMap(_) | Type::Struct { is_buffered: false, .. } => {
+                input.deserialize_map(self)
+            }
+            Type::Struct { .. } => {
+                let outer = IS_BUFFERED.replace(true);
+                let value = input.deserialize_any(self);
+                IS_BUFFERED.set(outer);
+                value
+            }
         }
     }
 }
@@ -156,33 +182,49 @@ impl<'de> Visitor<'de> for &Type {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
-        let Type::List(of) = self else { return Err(A::Error::custom("not a list")) };
-        std::iter::from_fn(|| elements.next_element_seed(&**of).transpose()).collect()
+        let (Type::List(of) | Type::Set(of)) = self else { return Err(A::Error::custom("not a list")) };
+        let mut all = Vec::new();
+        while let Some(element) = elements.next_element_seed(&**of)? {
+            match self {
+                Type::Set(_) if all.contains(&element) => {}
+                Type::Set(_) => all.insert(0, element),
+                _ => all.push(element),
+            }
+        }
+        Ok(all.into())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<Value, A::Error> {
         let mut all = Map::new();
         match self {
-            Type::Map(of) => {
-                while let Some(key) = pairs.next_key()? {
+            Type::Map(of) | Type::CaselessMap(of) => {
+                while let Some(key) = pairs.next_key::<String>()? {
+                    let key = if matches!(self, Type::Map(_)) { key } else { key.to_lowercase() };
                     all.insert(key, pairs.next_value_seed(&**of)?);
                 }
             }
             Type::Struct { fields, .. } => {
                 all.extend(fields.iter().map(|field| (field.name.into(), field.default.clone())));
+                let mut seen = BTreeSet::new();
                 while let Some(name) = pairs.next_key::<String>()? {
                     match fields.iter().find(|field| field.reads(&name)) {
+                        Some(field) if !seen.insert(field.name) => {
+                            return Err(A::Error::duplicate_field(field.name));
+                        }
                         Some(field) => all[field.name] = pairs.next_value_seed(&field.of)?,
+                        None if IS_BUFFERED.get() => drop(pairs.next_value::<Value>()?),
                         None => drop(pairs.next_value::<IgnoredAny>()?),
                     }
                 }
             }
-            Type::Scalar | Type::List(_) => return Err(A::Error::custom("not a map")),
+            Type::Scalar | Type::List(_) | Type::Set(_) => return Err(A::Error::custom("not a map")),
         }
         Ok(all.into())
     }
 }
 
+// Inside a buffered struct, the deserializer does not learn that a field is ignored.
+thread_local!(static IS_BUFFERED: Cell<bool> = const { Cell::new(false) });
 thread_local!(static READER: RefCell<Type> = const { RefCell::new(Type::Scalar) });
 
 /// A value of the type in `READER`.
@@ -229,7 +271,7 @@ where
 
 #[test]
 fn a_generated_type_reads_another_unless_it_would_drop_data() {
-    let (mut accepted, mut rejected) = (0, 0);
+    let (mut accepted, mut rejected, mut narrowed) = (0, 0, 0);
     for seed in 0..1000 {
         let mut rng = Rng::with_seed(seed);
         let mut reader = Type::random_struct(&mut rng, (seed % 3) as u8);
@@ -243,15 +285,20 @@ fn a_generated_type_reads_another_unless_it_would_drop_data() {
         let has_data = |values: &[Value]| values.iter().any(|value| !value.is_null());
         let is_loss = has_data(&dropped) || (!dropped.is_empty() && has_data(&added));
         // An alias looks like a default, so a null may be rejected then too.
-        let may_reject = !dropped.is_empty() && format!("{reader:?}").contains("alias: Some");
+        let has_alias = format!("{reader:?}").contains("alias: Some");
+        let may_reject = !dropped.is_empty() && has_alias;
+        // Below an alias, only keys that are stored twice are found.
+        let may_accept = has_alias && dropped.contains(&json!(KEY)) && !dropped.contains(&json!(ITEM));
         assert!(
-            result.is_err() == is_loss || (result.is_err() && may_reject),
+            result.is_err() == is_loss || if result.is_err() { may_reject } else { may_accept },
             "seed {seed}: {reader:?} reads {stored} as {result:?}"
         );
         accepted += usize::from(result.is_ok_and(|read| read.0 != stored));
         rejected += usize::from(is_loss);
+        narrowed += usize::from(is_loss && dropped.iter().all(|value| value == ITEM || value == KEY));
     }
     assert!(100 < accepted && 100 < rejected, "{accepted} changes accepted, {rejected} rejected");
+    assert!(10 < narrowed, "{narrowed} changes drop only items");
 }
 
 macro_rules! types {
@@ -399,4 +446,111 @@ fn a_removed_field_is_dropped_only_where_it_is_declared() {
     }
     assert!(read!(Slim, json!({}), 1).is_ok());
     assert!(read!(Slim, json!({ "history": 1, "other": 1 }), 1).is_err());
+}
+
+#[test]
+fn a_set_for_a_list_is_rejected_if_it_drops_a_duplicate() {
+    types! {
+        struct Cart {
+            #[serde(alias = "goods")]
+            items: BTreeSet<String>,
+            #[serde(default = "pair")]
+            limits: Vec<u8>,
+        }
+        #[serde(tag = "type")]
+        enum Order {
+            Place(Cart),
+        }
+        #[serde(from = "Vec<String>")]
+        struct Converted(BTreeSet<String>);
+    }
+    impl From<Vec<String>> for Converted {
+        fn from(items: Vec<String>) -> Self {
+            Self(items.into_iter().collect())
+        }
+    }
+    fn pair() -> Vec<u8> {
+        vec![1, 1]
+    }
+    for (items, is_whole) in [(json!(["pear", "fig"]), true), (json!(["fig", "fig"]), false)] {
+        let mut carts: Value =
+            (0..200).map(|n| (n.to_string(), json!({ "items": [], "limits": [n, n] }))).collect();
+        carts["last"] = json!({ "items": items });
+        let results = [
+            read!(HashSet<String>, items, 1).map(drop),
+            read!(Converted, items, 1).map(drop),
+            read!(Cart, json!({ "items": items }), 1).map(drop),
+            read!(Cart, json!({ "goods": items }), 1).map(drop),
+            read!(Order, json!({ "type": "Place", "items": items }), 1).map(drop),
+            read!((Vec<u8>, HashSet<String>), json!([[7, 7], items]), 1).map(drop),
+            read!(HashMap<String, Cart>, carts, 1).map(drop),
+        ];
+        for (case, result) in results.into_iter().enumerate() {
+            assert_eq!(result.is_ok(), is_whole, "case {case} of {items}: {result:?}");
+            assert!(
+                result.err().is_none_or(|error| error.0.contains("drop items") && !error.0.contains("fig"))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_map_is_rejected_if_it_drops_a_duplicate_key() {
+    let decode = MessagePackOptions::default();
+    assert_eq!(decode.decode(b"\x82\x01\x05\x02\x06"), Ok(BTreeMap::from([(1, 5), (2, 6)])));
+    assert!(decode.decode::<BTreeMap<u8, u8>>(b"\x82\x01\x05\x01\x06").is_err());
+}
+
+#[test]
+fn a_list_may_shrink_without_a_loss() {
+    types! {
+        #[serde(from = "Vec<u64>")]
+        struct Total(Vec<u64>);
+        struct Slim {
+            #[serde(skip_serializing)]
+            history: RemovedField,
+        }
+        enum Command {
+            #[serde(skip_serializing)]
+            Retired(Vec<u8>),
+        }
+    }
+    impl From<Vec<u64>> for Total {
+        fn from(amounts: Vec<u64>) -> Self {
+            Self(vec![amounts.iter().sum()])
+        }
+    }
+    assert_eq!(read!(Total, json!([2, 2]), 1), Ok(Total(vec![4])));
+    assert!(read!(Slim, json!({ "history": [2, 2] }), 1).is_ok());
+    assert!(read!(Command, json!({ "Retired": [2, 2] }), 1).is_ok());
+}
+
+#[test]
+fn nulls_that_the_supplement_tells_apart_are_not_duplicates() {
+    let (options, mut bytes) = (MessagePackOptions::default(), Vec::new());
+    let stored = vec![None, Some(None), Some(Some(1_u8))];
+    let supplement = options.encode_exact(&stored, &mut bytes).unwrap();
+    assert_eq!(options.decode_exact(&bytes, &supplement), Ok(BTreeSet::from_iter(stored)));
+    bytes.clear();
+    let supplement = options.encode_exact(&vec![Some(None::<u8>); 2], &mut bytes).unwrap();
+    assert!(options.decode_exact::<BTreeSet<Option<Option<u8>>>>(&bytes, &supplement).is_err());
+}
+
+#[test]
+fn a_struct_that_is_migrated_as_json_is_not_taken_for_a_map() {
+    types! {
+        #[serde(try_from = "Value")]
+        struct Person {
+            name: String,
+        }
+    }
+    impl TryFrom<Value> for Person {
+        type Error = &'static str;
+
+        fn try_from(old: Value) -> Result<Self, Self::Error> {
+            let part = |key: &str| old[key].as_str().ok_or("a part of the name is missing");
+            Ok(Self { name: [part("first")?, part("last")?].join(" ") })
+        }
+    }
+    assert_eq!(read!(Person, json!({ "first": "a", "last": "b" }), 1), Ok(Person { name: "a b".into() }));
 }
