@@ -351,12 +351,16 @@ impl<C: TypeConfig> Host<C> {
     }
 
     /// Stops all nodes, like [`Raft::shutdown`], and waits until their stores are closed. The host cannot be used
-    /// again. A node whose state machine [avoids a replay](crate::RaftStateMachine::avoids_replay) saves its state, as in [`Raft::leave`].
+    /// again.
     ///
     /// A hung store keeps the call from returning. It logs `raft.host.waiting` with the groups after the stall timeout.
     pub async fn shutdown(&self) {
-        self.inner.is_closed.store(true, Ordering::Relaxed);
-        self.inner.nodes().values().for_each(Raft::stop_gracefully);
+        let stop = crate::sync::OnDrop(|| {
+            self.inner.is_closed.store(true, Ordering::Relaxed);
+            self.inner.nodes().values().for_each(Raft::stop_gracefully);
+        });
+        join_all(self.nodes().iter().map(|(_, raft)| raft.confirm_commit())).await;
+        drop(stop);
         let closed = async {
             join_all(self.inner.all_busy()).await;
             // The nodes stay listed meanwhile, so that a concurrent or repeated call waits for them too.

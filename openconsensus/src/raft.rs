@@ -187,10 +187,16 @@ impl<C: TypeConfig> Raft<C> {
     /// reopened at once. Pending and later calls return [`Fatal::Stopped`], and appended writes
     /// [`WriteError::Unknown`](crate::WriteError::Unknown).
     ///
-    /// It waits for store calls in flight. Prefer [`leave`](Self::leave): this call causes an election on a leader, and builds no
-    /// snapshot, so the next start may replay the log.
+    /// It waits for store calls in flight. Prefer [`leave`](Self::leave): this call causes an election on a leader.
+    ///
+    /// If the state machine [avoids a replay](crate::RaftStateMachine::avoids_replay), as those of the supplied stores do, the node first
+    /// confirms the commit index with its cluster, for at most the maximum election timeout. Dropping the future then stops it at once.
+    /// The stopped node applies all committed entries, and saves its state. If that fails or takes over eight seconds, it logs
+    /// `raft.snapshot.not_saved`, and the next start replays the log.
     pub async fn shutdown(&self) {
-        self.shared().stop(Fatal::Stopped);
+        let stop = crate::sync::OnDrop(|| self.stop_gracefully());
+        self.confirm_commit().await;
+        drop(stop);
         self.shared().tasks.ended().await;
     }
 

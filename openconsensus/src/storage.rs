@@ -308,11 +308,11 @@ pub trait RaftStateMachine<C: TypeConfig>: MaybeSend + 'static {
     }
 
     /// Whether the node should keep another build of the program from applying entries again, which would change the results that
-    /// clients have got. It then builds a snapshot in [`leave`](crate::Raft::leave) and [`Host::shutdown`](crate::Host::shutdown),
-    /// and for each empty node that joins. See [the guide](crate::guide::upgrades#changing-apply).
+    /// clients have got. It then builds a snapshot for each empty node that joins, and saves all committed entries in a
+    /// [`shutdown`](crate::Raft::shutdown). That takes a snapshot too, except with a supplied store on disk. See [the guide](crate::guide::upgrades#changing-apply).
     ///
-    /// Return `true` if a restart replays the log from the latest snapshot. Called once, at start. The default is `false`. A wrapper
-    /// must forward it.
+    /// The supplied stores return `true`; do so at least if a restart replays the log from the latest snapshot. Called once, at start. The
+    /// default is `false`. A wrapper must forward it.
     fn avoids_replay(&self) -> bool {
         false
     }

@@ -51,9 +51,22 @@ pub async fn change_membership_once<C: TypeConfig>(
     raft.change_membership_once(change, expected).await
 }
 
+/// As [`Raft::shutdown`], but stops the node at the first poll. It saves no state, unless a [`Raft::leave`] has begun.
+pub async fn abort<C: TypeConfig>(raft: &Raft<C>) {
+    raft.stop();
+    raft.shutdown().await;
+}
+
 /// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that method, but passes on the sessions.
-pub fn avoiding_replay<C: TypeConfig>(sessions: Sessions<C>) -> Sessions<C> {
-    sessions.avoiding_replay()
+pub fn avoiding_replay<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
+    sessions.avoids_replay = true;
+    sessions
+}
+
+/// As [`avoiding_replay`], for a state machine that makes its state durable when it is dropped. A graceful stop builds no snapshot of it.
+pub fn saved_on_drop<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
+    sessions.is_saved_on_drop = true;
+    avoiding_replay(sessions)
 }
 
 /// Says that the state machine digests values, so that its replicas are compared by default. Every wrapper passes on the sessions.

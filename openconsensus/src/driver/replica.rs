@@ -403,7 +403,7 @@ impl<C: TypeConfig> Replica<C> {
     /// `None` unless the node stops gracefully, and its state machine avoids a replay.
     fn unsaved(&self, now: Instant) -> Option<Unsaved> {
         let is_wanted = self.shared.avoids_replay.load(Ordering::Relaxed)
-            && self.shared.is_leaving.load(Ordering::Relaxed)
+            && self.shared.is_stop_graceful.load(Ordering::Relaxed)
             && matches!(self.shared.fatal(), Some(Fatal::Stopped));
         let (committed, saved) = (self.engine.applicable(), self.engine.snapshot().index);
         is_wanted.then_some(Unsaved { committed, saved, since: now })

@@ -88,8 +88,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) avoids_replay: AtomicBool,
     /// See [`digesting_values`](crate::unstable::digesting_values). Set before the node has a handle.
     pub(crate) digests_values: AtomicBool,
-    /// The application has asked for a graceful stop.
-    pub(crate) is_leaving: AtomicBool,
+    /// Whether a shutdown has stopped the node, and not a dropped handle or the removal of its group.
+    pub(crate) is_stop_graceful: AtomicBool,
     pub(crate) admission: Admission<C>,
     config: RwLock<ValidConfig>,
     /// A copy from `config`. Every write reads it, and taking the lock would cost 5% of write throughput.
@@ -155,7 +155,7 @@ impl<C: TypeConfig> Shared<C> {
             is_witness,
             avoids_replay: AtomicBool::new(false),
             digests_values: AtomicBool::new(false),
-            is_leaving: AtomicBool::new(false),
+            is_stop_graceful: AtomicBool::new(false),
             admission,
             applying: Applying::default(),
             writes: WriteQueue::new(

@@ -72,6 +72,7 @@ impl<C: TypeConfig> Host<C> {
         // cancelled.
         self.inner.opener.spawn(Box::pin(async move {
             if let Some(raft) = &raft {
+                raft.stop();
                 raft.shutdown().await;
             }
             if reply.is_canceled() {
@@ -95,6 +96,7 @@ impl<C: TypeConfig> Host<C> {
         let is_evictable =
             |raft: &Raft<C>| raft.id() == id && is_unused(raft, inviter) && !self.has_stopped();
         let Some(raft) = self.get(group).filter(is_evictable).and_then(|_| held.unlist()) else { return };
+        raft.stop();
         raft.shutdown().await;
         // Check again: only the final metrics prove that it has acknowledged nothing.
         if !is_unused(&raft, inviter) {

@@ -156,18 +156,13 @@ impl<C: TypeConfig> Raft<C> {
     /// node remains a member and may be restarted. Returns the successor, or `None` if this node was not the leader or
     /// is the only voter. Let this node's writes complete first: those in flight end as `Unknown`.
     ///
-    /// If the state machine [avoids a replay](crate::RaftStateMachine::avoids_replay), as the snapshot store does, the stopped node
-    /// then applies all committed entries and builds a snapshot. If that fails or takes over eight seconds, it logs
-    /// `raft.snapshot.not_saved`, and the next start replays the log.
-    ///
     /// # Errors
     ///
     /// The transfer failed. The node has stopped anyway, and the others elect a leader. This can take as long as
-    /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`, which
-    /// then builds that snapshot.
+    /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`.
     #[doc(alias = "graceful_shutdown")]
     pub async fn leave(&self) -> Result<Option<C::NodeId>, TransferError<C>> {
-        self.shared().is_leaving.store(true, Ordering::Relaxed);
+        self.shared().is_stop_graceful.store(true, Ordering::Relaxed);
         let successor = match self.call_engine(Input::HandOver { request: UNASSIGNED_ID }).await {
             Ok(Reply::Transferred { leader }) => Ok(Some(leader)),
             Ok(Reply::TransferFailed(TransferError::NotLeader { .. } | TransferError::NoTarget)) => Ok(None),
@@ -175,23 +170,29 @@ impl<C: TypeConfig> Raft<C> {
             Ok(reply) => unexpected(&reply),
             Err(fatal) => Err(fatal.into()),
         };
-        if self.shared().avoids_replay.load(Ordering::Relaxed) && successor.is_ok() && self.leader().is_some()
-        {
-            // A follower may not know yet that the latest acknowledged writes are committed.
-            let timeout = Duration::from_millis(self.shared().config().election_timeout_ms_max());
-            drop(within(&*self.shared().clock, timeout, self.read_latest(false)).await);
-        }
         self.shutdown().await;
         successor
     }
 
-    /// Begins a [`leave`](Self::leave) without a transfer.
+    /// A follower may not know yet that the latest acknowledged writes are committed. A read tells it, whether it or its leader is about to
+    /// stop. A quiesced group has no such writes.
+    pub(crate) async fn confirm_commit(&self) {
+        let shared = self.shared();
+        let is_due = shared.avoids_replay.load(Ordering::Relaxed) && self.leader().is_some();
+        if is_due && !self.has_stopped() && !shared.watch.published().metrics.is_resting {
+            let timeout = Duration::from_millis(shared.config().election_timeout_ms_max());
+            // Boxed, to keep the future of each of a host's nodes small.
+            drop(Box::pin(within(&*shared.clock, timeout, self.read_latest(false))).await);
+        }
+    }
+
+    /// Stops a running node, which then saves its state.
     pub(crate) fn stop_gracefully(&self) {
-        self.shared().is_leaving.store(true, Ordering::Relaxed);
+        self.shared().is_stop_graceful.fetch_or(!self.has_stopped(), Ordering::Relaxed);
         self.stop();
     }
 
-    /// Begins a [`shutdown`](Self::shutdown).
+    /// Stops the node. It saves no state, unless a [`leave`](Self::leave) has begun.
     pub(crate) fn stop(&self) {
         self.shared().stop(Fatal::Stopped);
     }

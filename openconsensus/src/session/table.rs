@@ -47,10 +47,12 @@ pub struct Sessions<C: TypeConfig> {
     batches: u64,
     /// Reveals a witness through a wrapper that does not forward `is_witness`.
     pub(crate) is_of_witness: bool,
-    /// Not replicated: see [`avoiding_replay`](Self::avoiding_replay).
+    /// Not replicated: see [`avoiding_replay`](crate::unstable::avoiding_replay).
     pub(crate) avoids_replay: bool,
     /// Not replicated: see [`digesting_values`](crate::unstable::digesting_values).
     pub(crate) digests_values: bool,
+    /// Not replicated: see [`saved_on_drop`](crate::unstable::saved_on_drop).
+    pub(crate) is_saved_on_drop: bool,
 }
 
 type SessionMap<R> = IdMap<SessionId, Session<R>>;
@@ -127,13 +129,8 @@ impl<C: TypeConfig> Default for Sessions<C> {
             is_of_witness: false,
             avoids_replay: false,
             digests_values: false,
+            is_saved_on_drop: false,
         }
-    }
-}
-
-impl<C: TypeConfig> Sessions<C> {
-    pub(crate) fn avoiding_replay(self) -> Self {
-        Self { avoids_replay: true, ..self }
     }
 }
 

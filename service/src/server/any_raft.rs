@@ -236,7 +236,8 @@ impl<C: NodeTypes> UntypedRaft for Raft<C> {
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shutdown())
+        // A graceful stop calls `leave` first. Any other must end the node's serving at once.
+        Box::pin(openconsensus::unstable::abort(self))
     }
 }
 

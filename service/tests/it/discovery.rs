@@ -286,7 +286,7 @@ async fn interrupted_bootstrap() -> Pods {
         pods.start([1, 2]).await;
         pods.start([0]).await;
         pods.node(0).raft().wait(TIMEOUT).until("an entry", |metrics| 0 < metrics.last.index).await.unwrap();
-        pods.node(2).raft().shutdown().await;
+        openconsensus::unstable::abort(pods.node(2).raft()).await;
         drop(pods.try_stop(2).await);
         pods.node(1).raft().wait(TIMEOUT).applied(1).await.unwrap();
         let founder = pods.node(0).raft().metrics().latest();

@@ -207,7 +207,7 @@ async fn rolling_conversion_keeps_the_cluster_and_its_sessions() {
     for (id, node) in (1..).zip(old) {
         // Node 1 stops gracefully, which replaces its snapshot.
         if 1 < id {
-            node.raft().shutdown().await;
+            openconsensus::unstable::abort(node.raft()).await;
         }
         node.shutdown().await;
         let node = sites.after(id).start().await.unwrap();
@@ -305,7 +305,7 @@ impl Stopped {
         compact(&rafts, 1).await;
         write(&rafts, 2, "a", 1).await;
         // Unlike a graceful stop, this builds no snapshot.
-        node.raft().shutdown().await;
+        openconsensus::unstable::abort(node.raft()).await;
         node.shutdown().await;
         let dir = sites.dir(1);
         Self::read(sites, &dir).await

@@ -79,7 +79,7 @@ async fn start_and_check(dir: &Path, address: &str, session: SessionId) -> Node<
 
 /// Stops a node without a leadership transfer.
 pub(crate) async fn stop(node: Node<Counters>) {
-    node.raft().shutdown().await;
+    openconsensus::unstable::abort(node.raft()).await;
     node.shutdown().await;
 }
 

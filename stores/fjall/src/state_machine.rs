@@ -11,6 +11,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use openconsensus::unstable::saved_on_drop;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
     Snapshot, SnapshotMeta, StateDigest,
@@ -133,7 +134,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.thread.handle().call(|state| state.sessions().map(Some))
+        self.thread.handle().call(|state| state.sessions().map(saved_on_drop).map(Some))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
@@ -145,6 +146,10 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for FjallStateMachine
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
         self.thread.handle().call(move |state| state.apply(&batch))
+    }
+
+    fn avoids_replay(&self) -> bool {
+        true
     }
 
     fn apply_may_block(&self) -> bool {

@@ -13,6 +13,7 @@ mod writer;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openconsensus::{DeploymentId, EntryCodec, GroupId, Groups, HostOptions, Owner, StoreId};
@@ -52,7 +53,8 @@ use states::States;
 /// [Durability](crate#durability), [corruption](crate#corruption) and [upgrades](crate#upgrades-and-rollbacks) are as for a single
 /// node, and snapshots and [backups](crate::Backup) have the same format. See [the guide](openconsensus::guide::groups).
 ///
-/// Cheap to clone. Dropping the last clone, log and state machine fsyncs the database and closes the files, even if readers remain.
+/// Cheap to clone. Dropping the last state machine fsyncs the database. Dropping the last clone and log too closes the files, even if
+/// readers remain.
 #[doc(alias = "Multi-Raft")]
 pub struct RedbGroups<C: SendConfig, K: EntryCodec<C>>(Arc<Lifecycle<C, K, RedbBackend<C>>>);
 
@@ -66,6 +68,8 @@ struct Store<C: SendConfig> {
     states: Arc<States<C>>,
     /// One for each present node.
     replicas: Mutex<BTreeMap<GroupId, Arc<Replica>>>,
+    /// How many state machines are open.
+    machines: AtomicUsize,
 }
 
 impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {

@@ -15,6 +15,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use openconsensus::unstable::saved_on_drop;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
     Snapshot, SnapshotMeta, StateDigest,
@@ -168,7 +169,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.thread.handle().call(|state| state.sessions().map(Some))
+        self.thread.handle().call(|state| state.sessions().map(saved_on_drop).map(Some))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
@@ -189,6 +190,10 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
         batch: ApplyBatch<C>,
     ) -> impl Future<Output = io::Result<Vec<C::Response>>> + MaybeSend {
         self.thread.handle().call(move |state| state.apply(&batch))
+    }
+
+    fn avoids_replay(&self) -> bool {
+        true
     }
 
     fn apply_may_block(&self) -> bool {

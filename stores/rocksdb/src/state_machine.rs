@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::{fmt, io};
 
+use openconsensus::unstable::saved_on_drop;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, Owner, RaftStateMachine, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
@@ -94,7 +95,7 @@ impl<C: SendConfig> RaftStateMachine<C> for RocksStateMachine<C> {
     async fn sessions(&mut self) -> io::Result<Option<Sessions<C>>> {
         let sessions = |state: &mut State<C>| {
             let sessions = state.reader.view(|view| view.sessions())?;
-            Ok(Some(with_row_digest(sessions, state.application.row_digest())))
+            Ok(Some(with_row_digest(saved_on_drop(sessions), state.application.row_digest())))
         };
         self.worker.handle().call(sessions).await
     }
@@ -109,6 +110,10 @@ impl<C: SendConfig> RaftStateMachine<C> for RocksStateMachine<C> {
 
     async fn apply(&mut self, batch: ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         self.worker.handle().call(move |state| state.apply(&batch)).await
+    }
+
+    fn avoids_replay(&self) -> bool {
+        true
     }
 
     fn apply_may_block(&self) -> bool {

@@ -282,39 +282,47 @@ where
     fn warn_of_replay(&self, error: &str) {
         tracing::warn!(
             name: "raft.snapshot.not_saved", node = %self.shared.id, error,
-            "stopping without a snapshot of all committed entries; the next start applies them from the log, so do not \
+            "stopping without having saved all committed entries; the next start applies them from the log, so do not \
              start a build with another `apply` on these stores"
         );
     }
 
-    /// Applies the committed entries for up to half of [`SAVE_TIMEOUT`], and builds a snapshot in the remainder.
+    /// Applies the committed entries for up to half of [`SAVE_TIMEOUT`], and builds a snapshot in the remainder, unless the state
+    /// saves itself.
     async fn save(&mut self, Unsaved { committed, saved, since }: Unsaved) -> Result<(), String> {
-        let apply =
-            Apply { range: self.applied.last_applied.index + 1..committed + 1, entries: Entries::empty() };
-        let (mut left, mut entries_max) = (Committed { apply, responders: Responders::new() }, 1);
-        while !left.apply.range.is_empty() && self.runtime.now() < since + SAVE_TIMEOUT / 2 {
-            let began = self.runtime.now();
-            self.apply_prefix(&mut left, entries_max).await.map_err(|fatal| fatal.to_string())?;
+        let (clock, mut entries_max) = (self.shared.clock.clone(), 1);
+        let left = |time| (since + time).saturating_duration_since(clock.now());
+        while self.applied.last_applied.index < committed && !left(SAVE_TIMEOUT / 2).is_zero() {
+            let (began, first) = (self.runtime.now(), self.applied.last_applied.index + 1);
+            let read = within(
+                &*clock,
+                left(SAVE_TIMEOUT / 2),
+                self.read(first..(committed + 1).min(first + entries_max)),
+            );
+            let Some(entries) = read.await.transpose().map_err(|fatal| fatal.to_string())? else { break };
+            let mut batch =
+                Committed { apply: Apply { range: entries.range(), entries }, responders: Responders::new() };
+            self.apply_prefix(&mut batch, entries_max).await.map_err(|fatal| fatal.to_string())?;
             if self.runtime.now() < began + SAVE_BATCH_TIME {
                 entries_max = self.shared.config().tuning.apply_entries_max.min(2 * entries_max);
             }
         }
         let (mut saved, applied) = (saved, self.applied.last_applied.index);
-        if saved < applied {
-            let (clock, last_build) = (self.shared.clock.clone(), self.last_build.take());
+        if self.sessions.as_ref().is_some_and(|sessions| sessions.is_saved_on_drop) {
+            saved = applied;
+        } else if saved < applied {
             // The stop has cancelled that build, and two must not overlap.
-            if let Some(ended) = last_build {
+            if let Some(ended) = self.last_build.take() {
                 let _ = ended.await;
             }
-            let timeout = (since + SAVE_TIMEOUT).saturating_duration_since(self.runtime.now());
-            let built = within(&*clock, timeout, self.state_machine.build_snapshot()).await;
+            let built = within(&*clock, left(SAVE_TIMEOUT), self.state_machine.build_snapshot()).await;
             let built = built.ok_or_else(|| format!("it took longer than {SAVE_TIMEOUT:?}"))?;
             let last = built.map_err(|error| error.to_string())?.last;
             tracing::info!(name: "raft.snapshot.built", node = %self.shared.id, %last, "built a snapshot");
             saved = last.index;
         }
         if saved < committed {
-            return Err(format!("the snapshot ends with entry {saved}, and {committed} is committed"));
+            return Err(format!("the saved state ends with entry {saved}, and {committed} is committed"));
         }
         Ok(())
     }

@@ -222,7 +222,9 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.snapshots_failed += 1;
         self.snapshots.requested = 0;
         self.backoff_of(&building).extend(now, false);
-        self.settle_first_snapshots(Index::MAX);
+        if !building.is_flush {
+            self.settle_first_snapshots(Index::MAX);
+        }
         for request in building.requests {
             self.reply(request, Reply::SnapshotFailed(SnapshotError::Failed(error.clone())));
         }

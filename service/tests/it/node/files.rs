@@ -127,7 +127,7 @@ async fn node_without_its_newest_segment_does_not_start_but_is_recovered_up_to_t
         node.raft().write(add(name, 1)).await.unwrap();
     }
     // Unlike a graceful stop, this builds no snapshot.
-    node.raft().shutdown().await;
+    openconsensus::unstable::abort(node.raft()).await;
     node.shutdown().await;
     let log = old.join("log");
     let found = inspect::verify(&ReadOnly::new(&log)).unwrap().unwrap();

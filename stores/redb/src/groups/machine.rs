@@ -2,7 +2,9 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use openconsensus::unstable::saved_on_drop;
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, LogId, RaftStateMachine, SessionRow, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
@@ -16,7 +18,7 @@ use super::backend::Replica;
 use super::snapshots::Snapshots;
 use super::writer::Work;
 use crate::application::Transaction;
-use crate::reader::StateReader;
+use crate::reader::{StateReader, block_on};
 use crate::scope::Scope;
 use crate::state_machine::content;
 use crate::state_machine::records::get_applied;
@@ -33,6 +35,7 @@ pub struct GroupStateMachine<C: SendConfig> {
 
 impl<C: SendConfig> GroupStateMachine<C> {
     pub(super) async fn open(store: Arc<Store<C>>, replica: Arc<Replica>, claim: Claim) -> io::Result<Self> {
+        store.machines.fetch_add(1, Ordering::Relaxed);
         let mut machine = Self { store, replica, last_applied: LogId::ZERO, _claim: claim };
         machine.last_applied = machine.applied_state().await?.last_applied;
         Ok(machine)
@@ -97,7 +100,7 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
         let scope = Scope::Group(self.replica.group);
         let sessions =
             self.store.run(move |states| read_sessions(&states.read()?, scope, states.codec)).await?;
-        Ok(Some(with_row_digest(sessions, self.store.states.row_digest)))
+        Ok(Some(with_row_digest(saved_on_drop(sessions), self.store.states.row_digest)))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {
@@ -114,6 +117,10 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
         self.last_applied = batch.applied_state().last_applied;
         let responses = self.store.states.submit(Work::Apply(self.replica.group, batch)).await;
         responses.inspect_err(|_| self.last_applied = before)
+    }
+
+    fn avoids_replay(&self) -> bool {
+        true
     }
 
     fn apply_may_block(&self) -> bool {
@@ -151,6 +158,19 @@ impl<C: SendConfig> RaftStateMachine<C> for GroupStateMachine<C> {
         .await?;
         self.last_applied = last;
         Ok(())
+    }
+}
+
+impl<C: SendConfig> Drop for GroupStateMachine<C> {
+    /// One fsync ends a host's shutdown, although the application may still hold the store.
+    fn drop(&mut self) {
+        let states = &self.store.states;
+        if self.store.machines.fetch_sub(1, Ordering::AcqRel) == 1
+            && states.fault.check().is_ok()
+            && let Err(error) = block_on(states.write_durably(|_| Ok(())))
+        {
+            tracing::warn!(%error, "the states could not be fsynced at shutdown; the next start replays the log");
+        }
     }
 }
 

@@ -169,6 +169,7 @@ impl<C: SendConfig> Checked<C> {
             pool: Pool::spawn("redb snapshot", *snapshot_threads).map_err(|error| about.io(error))?,
             io: Sender::spawn("redb groups io", &name).map_err(|error| about.io(error))?,
             states: Arc::new(states),
+            machines: 0.into(),
             replicas: Mutex::new(groups.keys().map(|group| (*group, Replica::new(*group))).collect()),
         })
     }

@@ -96,7 +96,7 @@ async fn slow_snapshot_blocks_only_writes_and_only_while_cloning() {
 
     drop(encoding);
     snapshot.await.unwrap().unwrap();
-    follower.raft.shutdown().await;
+    openconsensus::unstable::abort(&follower.raft).await;
     let id = follower.raft.id();
     let (_log, state) = open::<Slow>(dirs[id as usize - 1].path(), id).unwrap();
     assert_eq!(state.reader().read(|sum| sum.0).unwrap(), 1, "the snapshot has a later write");

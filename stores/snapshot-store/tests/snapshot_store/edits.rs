@@ -59,7 +59,7 @@ async fn replay_after_a_crash_starts_from_the_stored_default() {
     CREDIT.set(7);
     drop(open::<Old>(dir.path(), 1).unwrap());
     CREDIT.set(100);
-    spend_80(dir.path()).await.raft.shutdown().await;
+    openconsensus::unstable::abort(&spend_80(dir.path()).await.raft).await;
     CREDIT.set(500);
     assert_eq!(Node::<Old>::alone(dir.path()).await.state().await.credit, 20);
 }
@@ -80,7 +80,7 @@ async fn new_node_starts_from_the_state_of_the_leader() {
 #[tokio::test]
 async fn stop_leaves_the_reserve_of_a_full_disk_to_the_log() {
     let (dir, mut options) = (tempfile::tempdir().unwrap(), small());
-    spend_80(dir.path()).await.raft.shutdown().await;
+    openconsensus::unstable::abort(&spend_80(dir.path()).await.raft).await;
     options.free_bytes_min = u64::MAX;
     let identity = Identity::new("test", 1);
     let (log, state) = open_with::<Old, Types<Old>, _>(&dir, &identity, MessagePackCodec, &options).unwrap();

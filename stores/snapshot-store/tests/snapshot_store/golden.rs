@@ -43,7 +43,7 @@ async fn record(golden: &Path, is_compacted: bool) {
         node.compact().await;
     }
     node.raft.write(("bolt".into(), 4)).await.unwrap();
-    node.raft.shutdown().await;
+    openconsensus::unstable::abort(&node.raft).await;
     write_image(&image(dir.path()), golden);
 }
 

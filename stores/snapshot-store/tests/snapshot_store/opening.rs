@@ -21,7 +21,7 @@ async fn stopped(is_purged: bool) -> TempDir {
         node.compact().await;
     }
     node.raft.write(put("b", "2")).await.unwrap();
-    node.raft.shutdown().await;
+    openconsensus::unstable::abort(&node.raft).await;
     dir
 }
 

@@ -93,7 +93,7 @@ async fn a_rollback_works_until_a_new_command_is_written() {
 
     let node = Node::<New<2>>::alone(dir).await;
     node.raft.write(NewCommand::Label("seven".into())).await.unwrap();
-    node.raft.shutdown().await;
+    openconsensus::unstable::abort(&node.raft).await;
     assert_too_new::<Old>(dir, "schema version 2 is required");
     // Now only the snapshot has the command.
     assert_eq!(

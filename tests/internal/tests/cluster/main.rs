@@ -28,6 +28,7 @@ mod reads;
 mod register_load;
 mod repair;
 mod replace;
+mod replay;
 mod replication;
 mod rolled_back_majority;
 mod runtimes;

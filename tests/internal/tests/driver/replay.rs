@@ -4,10 +4,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::{join_all, pending};
 use openconsensus::{
-    AppliedState, ApplyBatch, BoxFuture, Config, GroupId, Groups, Host, RaftStateMachine, Sessions, Snapshot,
-    SnapshotMeta,
+    AppliedState, ApplyBatch, BoxFuture, Config, Fatal, GroupId, Groups, Host, RaftStateMachine, Sessions,
+    Snapshot, SnapshotMeta, WriteError,
 };
 use openconsensus_memstore::kv::{Kv, Response};
 use openconsensus_memstore::{KvReader, MemLog, MemStateMachine};
@@ -27,6 +28,7 @@ enum Builds {
 #[derive(Default)]
 struct Record {
     builds: Builds,
+    is_stored_once: bool,
     /// The node of each call of `apply` for a command.
     applied_by: Vec<u64>,
 }
@@ -92,6 +94,10 @@ impl RaftStateMachine<Kv> for Machine {
         }
     }
 
+    fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {
+        self.record.lock().unwrap().is_stored_once.then(|| Box::pin(async { Ok(()) }) as _)
+    }
+
     async fn current_snapshot(&mut self) -> io::Result<Option<Snapshot<Kv>>> {
         self.inner.current_snapshot().await
     }
@@ -146,6 +152,34 @@ fn graceful_stop_just_after_a_write_leaves_nothing_to_replay() {
             assert_eq!(applied_after_start(cluster, id, 20).await, 0, "node {id}, seed {seed}");
         });
     }
+}
+
+#[test]
+fn shutdown_of_all_nodes_just_after_a_write_leaves_nothing_to_replay() {
+    for (seed, order) in (1..=12).zip([[1, 2, 3], [3, 2, 1], [2, 1, 3]].into_iter().cycle()) {
+        with_voters(seed, 3, async |_, cluster| {
+            write(cluster, 0..20).await;
+            for id in order {
+                cluster.raft(id).shutdown().await;
+                cluster.stop(id).await;
+            }
+            cluster.app().1.lock().unwrap().applied_by.clear();
+            join_all(order.map(|id| cluster.start(id))).await;
+            cluster.converge().await;
+            assert_eq!(cluster.app().1.lock().unwrap().applied_by, [0; 0], "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn cancelled_shutdown_stops_the_node_at_once() {
+    with_voters(1, 3, async |_, cluster| {
+        write(cluster, 0..20).await;
+        assert_eq!(cluster.raft(1).shutdown().now_or_never(), None);
+        assert_eq!(cluster.raft(1).write(put("a", "")).await, Err(WriteError::Fatal(Fatal::Stopped)));
+        cluster.stop(1).await;
+        assert_eq!(applied_after_start(cluster, 1, 20).await, 0);
+    });
 }
 
 /// The stores of one group, which are those of node 1.
@@ -272,4 +306,24 @@ fn empty_node_gets_the_stored_snapshot_or_the_log_if_no_build_succeeds() {
             });
         }
     }
+}
+
+#[test]
+fn state_that_is_stored_once_builds_one_snapshot_for_an_empty_node_that_goes_down() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let record = Arc::new(Mutex::new(Record { is_stored_once: true, ..Record::default() }));
+        let app = Volatile(KvApplication::new(StateKind::Persistent), record);
+        let cluster = SimCluster::of_voters(&sim, 1, SimOptions::default(), app).await;
+        write(&cluster, 0..10).await;
+        cluster.start(2).await;
+        cluster.machine_faults(2).slow_down_installs(Duration::from_secs(5));
+        cluster.raft(1).add_learner(2, cluster.app().address(2), None).await.unwrap();
+        let builds = || cluster.metrics(1).counters.snapshots_built;
+        cluster.until(HOUR, "a build", || (0 < builds()).then_some(())).await;
+        cluster.kill(2);
+        sim.world().let_pass(Duration::from_secs(60)).await;
+        assert_eq!(builds(), 1);
+        assert_eq!(applied_after_start(&cluster, 2, 10).await, 0);
+    });
 }

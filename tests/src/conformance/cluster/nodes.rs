@@ -112,12 +112,12 @@ where
         Ok(())
     }
 
-    /// Stops a node and checks its state. Its disks lose their unsynced data, if the factories can simulate that.
+    /// Stops a node as a crash does, and checks its state. Its disks lose their unsynced data, if the factories can simulate that.
     pub(super) async fn stop(&mut self, id: C::NodeId) -> Result<(), CheckError> {
         self.running.check()?;
         let raft = self.running.nodes.remove(&id).expect("the node is running");
         let what = format!("stopping node {id}");
-        self.running.wait(&what, raft.shutdown()).await?;
+        self.running.wait(&what, openconsensus::unstable::abort(&raft)).await?;
         let returned = self.lent.remove(&id).expect("the node has a state machine");
         let mut machine = self.running.succeed(&what, returned).await?;
         self.reference().await?.compare(id, &mut machine).await?;

@@ -44,7 +44,13 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine::protocol) fn prepare_first_snapshots(&mut self, now: Instant) {
         let (Role::Leader(leader), true) = (&self.role, self.snapshots.starts_empty_peers) else { return };
         let stored = self.snapshots.stored().index;
-        if !leader.peers.values().any(|peer| peer.first_snapshot.is_after(stored)) {
+        // A state that is stored once removes an unused snapshot, and would build one after another for a peer that is down.
+        let patience_ms = 2 * self.config.election_timeout_ms_max();
+        if !leader
+            .peers
+            .values()
+            .any(|peer| peer.first_snapshot.is_after(stored) && peer.is_alive_within(patience_ms, now))
+        {
             return;
         }
         if self.snapshots.is_stalled(now, &self.config) {
