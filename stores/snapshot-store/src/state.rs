@@ -29,7 +29,8 @@ pub trait State:
     const SCHEMA: Schema = Schema::UNDECLARED;
 
     /// The latest schema version that removed a field from the state. Snapshots of earlier versions load without **any** of their unknown
-    /// fields, even one that was renamed by mistake. Prefer [`RemovedField`](openconsensus::RemovedField), which names the field.
+    /// fields, even one that was renamed by mistake, and a set drops their duplicates. Prefer
+    /// [`RemovedField`](openconsensus::RemovedField), which names the field.
     ///
     /// By default the store rejects a snapshot with an unknown field, so that a rollback or a rename loses no data. It drops only a null,
     /// and in a rollback the zero, false or empty value of a field whose schema version is not in use yet.
