@@ -10,7 +10,7 @@ mod stores;
 mod watch;
 
 use std::any::Any;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -89,6 +89,7 @@ pub struct Fleet<W: App> {
     pub moved: Arc<Mutex<Option<u64>>>,
     links: Arc<Mutex<Box<dyn Links<W>>>>,
     oracles: Oracles<W>,
+    has_several_histories: Cell<bool>,
     running: RefCell<BTreeMap<u64, Process>>,
     /// By how much each wall clock is ahead.
     clocks_ms: RefCell<BTreeMap<u64, i64>>,
@@ -102,9 +103,22 @@ impl<W: App> Fleet<W> {
         network.set_faults(delay(1));
         let disks = machines.map(|machine| (machine, Disk::new(machine, &world, oracles.clone()))).collect();
         let links: Box<dyn Links<W>> = Box::new(|_, _, _: &mut Message<W>| true);
-        let (bulk, moved, running, clocks_ms) = Default::default();
+        let (bulk, moved, has_several_histories, running, clocks_ms) = Default::default();
         let links = Arc::new(links.into());
-        Self { mode, config, world, network, bulk, disks, moved, links, oracles, running, clocks_ms }
+        Self {
+            mode,
+            config,
+            world,
+            network,
+            bulk,
+            disks,
+            moved,
+            links,
+            oracles,
+            has_several_histories,
+            running,
+            clocks_ms,
+        }
     }
 
     pub async fn with_config(sim: &Sim, mode: Mode, config: Config) -> Self {
@@ -187,6 +201,11 @@ impl<W: App> Fleet<W> {
         let ahead_ms = clocks_ms.entry(machine).or_default();
         *ahead_ms += step_ms;
         self.runtime(machine).inspect(|runtime| runtime.set_wall_clock(*ahead_ms));
+    }
+
+    /// Ignores the oracle, which allows each group one history: for a test that restores a group, or starts a copy of a node.
+    pub fn allow_several_histories(&self) {
+        self.has_several_histories.set(true);
     }
 
     pub fn set_links(&self, links: impl Links<W>) {
@@ -347,7 +366,8 @@ impl<W: App> Drop for Fleet<W> {
     /// Breaks the cycles between nodes and the network, and reports the oracle's violations.
     fn drop(&mut self) {
         self.lanes().for_each(|lane| self.disks.keys().for_each(|machine| lane.disconnect(*machine)));
-        let violations = self.oracles.violations();
+        let violations =
+            if self.has_several_histories.get() { Vec::new() } else { self.oracles.violations() };
         // If the test has failed already, its trace ends with them.
         violations.iter().for_each(|violation| self.world.note(format_args!("{violation}")));
         assert!(violations.is_empty() || std::thread::panicking(), "{}", violations.join("\n"));

@@ -17,6 +17,7 @@ mod identity;
 mod isolation;
 mod lifecycle;
 mod log_time;
+mod one_history;
 mod oracle;
 mod overload;
 mod placement;
