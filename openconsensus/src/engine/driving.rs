@@ -82,7 +82,7 @@
 //!
 //! | value | duty | otherwise |
 //! | --- | --- | --- |
-//! | [store id](crate::HardState::store) | If the log storage is empty, draw one, and fsync it in the hard state before [`Engine::new`]. Never derive it from the node id | A node that has lost its disk passes for the member that it was. It votes without the entries that it had acknowledged, so a leader can be elected that lacks committed entries. Two clusters can also add the same node |
+//! | [store id](crate::HardState::store) | If the log storage is empty, draw one, and fsync it in the hard state before [`Engine::new`]. Never derive it from the node id | `Engine::new` rejects a missing id. With a repeated one, a node that has lost its disk passes for the member that it was. It votes without the entries that it had acknowledged, so a leader can be elected that lacks committed entries. Two clusters can also add the same node |
 //! | [seed](Recovered::seed) | Draw a new one at every start | Request ids repeat, so a response from before a restart completes a new request. A write that was never appended can count as applied, and a read can be stale |
 //!
 //! Draw the cluster id of [`Input::Initialize`] at random too. A simulation may take all three from a seeded generator.

@@ -239,11 +239,18 @@ impl<C: TypeConfig> Engine<C> {
     ///
     /// # Errors
     ///
-    /// `recovered` is inconsistent, or that of a [contradicted](HardState::contradicted_at) sole voter. The node has lost durable state and must not vote.
+    /// `recovered` is inconsistent, so that the node has lost durable state and must not vote. Or its log is empty, and it has no store id.
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
         let first_hard_state = recovered.first_hard_state();
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
         let log = Log::recover(&recovered)?;
+        // A log without an id was begun by a release that allowed that, and its memberships record none.
+        if recovered.hard_state.store.is_none() && recovered.last == LogId::ZERO {
+            return Err(
+                "the hard state has no store id: draw a random one, and store it before the first start"
+                    .into(),
+            );
+        }
         let (policy, mut rng) = (Policy::new(now, &log), Rng::new(recovered.seed));
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;

@@ -67,7 +67,7 @@ where
     if join_log_with_state(log, &mut reader, &mut state, applied.last_applied, snapshot).await? {
         reader.entries = Entries::empty();
     }
-    if is_new {
+    if is_new || state.hard_state.store.is_none() && state.last == LogId::ZERO {
         // The store id must be durable before any peer learns it, so that it survives a crash.
         let new_id = if state_machine.is_witness() { StoreId::of_witness } else { StoreId::new };
         state.hard_state.store = new_id(runtime.random_bits());

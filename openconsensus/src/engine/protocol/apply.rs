@@ -127,7 +127,7 @@ mod tests {
     /// An elected single voter whose writes are all durable.
     fn leader(config: Config) -> (Engine<U64>, Instant) {
         let start = Instant::now();
-        let mut engine = Engine::new(config.validate().unwrap(), Recovered::empty(1, 1), start).unwrap();
+        let mut engine = Engine::new(config.validate().unwrap(), Recovered::fresh(1), start).unwrap();
         engine.set_start_wait(start, std::time::Duration::ZERO);
         engine.step(
             start,
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn entry_is_applied_only_once_the_term_that_committed_it_is_durable() {
         let (now, config) = (Instant::now(), Config::default().validate().unwrap());
-        let mut engine = Engine::<U64>::new(config, Recovered::empty(1, 1), now).unwrap();
+        let mut engine = Engine::<U64>::new(config, Recovered::fresh(1), now).unwrap();
         let (old, new) = (LogId::new(2, 1), LogId::new(4, 2));
         let append = |prev, id: LogId, commit| {
             let entries = vec![Entry::new(id, Payload::Blank)].into();

@@ -112,7 +112,7 @@ impl Recorder for TestRecorder {
 
 fn metrics() -> RaftMetrics<U64> {
     let now = Instant::now();
-    let engine = Engine::new(Config::default().validate().unwrap(), Recovered::empty(1, 1), now).unwrap();
+    let engine = Engine::new(Config::default().validate().unwrap(), Recovered::fresh(1), now).unwrap();
     engine.metrics(now)
 }
 

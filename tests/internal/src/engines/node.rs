@@ -162,6 +162,10 @@ impl Node {
             // The node crashed after installing a snapshot, but before resetting its log.
             self.disk.purge(applied.last_applied);
         }
+        if self.disk.hard_state.store.is_none() && self.disk.last() == LogId::ZERO {
+            self.disk.hard_state.store =
+                openconsensus::StoreId::new(u128::from(self.id) << 64 | u128::from(seed) << 1);
+        }
         self.view = self.disk.clone();
         // The state machine is persistent, so it still has what a corrupt snapshot covered.
         let intact = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged);

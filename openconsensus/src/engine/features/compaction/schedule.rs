@@ -119,7 +119,7 @@ mod tests {
     /// Makes 1,000 writes on a single voter. Returns the number of snapshots, and of writes that leave work once applied.
     fn run(config: Config) -> (u64, u64) {
         let (now, request) = (Instant::now(), RequestId(0));
-        let mut engine = Engine::<U64>::new(config.validate().unwrap(), Recovered::empty(1, 1), now).unwrap();
+        let mut engine = Engine::<U64>::new(config.validate().unwrap(), Recovered::fresh(1), now).unwrap();
         let (mut state, mut builds, mut unsteady) = (AppliedState::default(), 0, 0);
         let initialize = Input::Initialize { request, cluster: ClusterId::new(7), nodes: [(1, ())].into() };
         let writes = (0..1000).map(|command| Input::Write { request, commands: vec![command].into() });

@@ -107,6 +107,15 @@ impl<C: TypeConfig> Recovered<C> {
     }
 }
 
+#[cfg(test)]
+impl<C: TypeConfig> Recovered<C> {
+    /// An empty store with its id.
+    pub(crate) fn fresh(id: C::NodeId) -> Self {
+        let hard_state = HardState { store: crate::StoreId::new(1), ..HardState::default() };
+        Self { hard_state, ..Self::empty(id, 1) }
+    }
+}
+
 impl<C: TypeConfig> Log<C> {
     pub(in crate::engine) fn recover(recovered: &Recovered<C>) -> Result<Self, String> {
         let Recovered { purged, last, applied, hard_state, .. } = recovered;

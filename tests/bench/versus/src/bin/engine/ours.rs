@@ -118,7 +118,13 @@ impl Ours {
         let node = |id| Node {
             engine: Engine::new(
                 config.clone().validate().expect("the configuration is valid"),
-                Recovered::empty(id, id),
+                Recovered {
+                    hard_state: openconsensus::HardState {
+                        store: openconsensus::StoreId::new(u128::from(id) << 64),
+                        ..Default::default()
+                    },
+                    ..Recovered::empty(id, id)
+                },
                 now,
             )
             .expect("an empty store is consistent"),
