@@ -79,8 +79,8 @@ pub(crate) fn unverifiable_snapshot(leader: impl std::fmt::Display, named: LogId
 pub(crate) fn history_conflict(missed: LogId) -> String {
     format!(
         "conflicting histories: this node has served as the only voter, but another leader of its cluster has committed {missed}, \
-         which it lacks. It has probably run on a copy from before the cluster grew. Keep its data, and replace it with an empty \
-         node: it may have acknowledged writes that the other nodes have lost"
+         which it lacks. One of the two runs on an old copy of its data. Keep the data of both: each may have acknowledged writes \
+         that the other lacks. Stop the copy, and start the other again"
     )
 }
 

@@ -160,9 +160,7 @@ async fn start<C: TypeConfig>(
     // In this order, a pause cannot put the estimate of log time ahead.
     let (wall, now) = (runtime.wall_clock(), runtime.now());
     let stored = log_state(&recovered);
-    let refusal =
-        if stored.hard_state.contradicted_at.is_some() { StartError::HistoryConflict } else { corruption };
-    let mut engine = Engine::new(config.clone(), recovered, now).map_err(refusal)?;
+    let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
     let start_wait = context.is_none().then(|| config.start_wait(network.reconnect_delay()));
     begin_start_wait(id, &mut engine, now, start_wait);
     engine.restore_log_sizes(&sizes);

@@ -35,7 +35,7 @@ pub(crate) use replication::credit::CatchUpBytes;
 use std::time::{Duration, Instant};
 
 use crate::config::{RECONNECT_DELAY, ValidConfig};
-use crate::error::{LeaderHint, history_conflict};
+use crate::error::LeaderHint;
 use crate::message::{Body, Message, VoteKind};
 use crate::monitoring::metrics::{Counters, RejectedSender};
 use crate::types::{ClusterId, HardState, Index, LogId, Membership, StoreId, Term, TypeConfig};
@@ -107,6 +107,8 @@ pub struct Engine<C: TypeConfig> {
     /// Membership changes that have started, and whose outcome local clients await.
     changes: Vec<PendingChange>,
     removal: Removal,
+    /// The latest leader that has shown its store, because the membership records its id as that of a former member.
+    returned_leader: Option<Box<(C::NodeId, StoreId)>>,
     former_members: FormerMembers<C>,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
@@ -175,10 +177,10 @@ fingerprint! { Engine<C> {
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
-    // The stall timeout only delays a step-down. Timestamps affect no decision.
+    // The stall timeout only delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, lone_bootstraps,
-        rations_catch_up, always_forwards, stall_timeout, clock
+        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader
 } }
 
 /// Why the driver should queue writes for now.
@@ -281,6 +283,7 @@ impl<C: TypeConfig> Engine<C> {
             changes: Vec::new(),
             awaited_transfers: Vec::new(),
             removal: Removal::default(),
+            returned_leader: None,
             former_members: FormerMembers::default(),
             joining: None,
             claim: None,
@@ -311,9 +314,6 @@ impl<C: TypeConfig> Engine<C> {
             always_forwards: false,
             failed: false,
         };
-        if let Some(missed) = engine.contradicted_at.filter(|_| engine.is_sole_voter()) {
-            return Err(history_conflict(missed));
-        }
         engine.begin(now, first_hard_state.is_some());
         Ok(engine)
     }

@@ -44,6 +44,12 @@ pub(crate) struct Rules {
     pub(crate) is_bulk: bool,
 }
 
+impl Rules {
+    pub(crate) fn is_from_leader(self) -> bool {
+        matches!(self.term, TermRule::Leader | TermRule::Asserting)
+    }
+}
+
 const LEADER: Rules =
     Rules { term: TermRule::Leader, is_from_leader_or_candidate: true, is_request: true, is_bulk: false };
 const ASSERTING: Rules = Rules { term: TermRule::Asserting, ..LEADER };

@@ -3,15 +3,40 @@
 //! A sole voter is in every quorum of its membership, and of any that can follow it without its acknowledgement. So it has stored every
 //! entry that its cluster has committed. If a leader of that cluster names a committed entry that it lacks, it has lost data. An
 //! uncommitted entry proves nothing: it may be that of a leader which has just removed itself.
+//!
+//! A removed node proves nothing either, because it may be the old copy. A member tells it of its removal, which is such an entry.
 
 use std::time::Instant;
 
 use crate::engine::Engine;
+use crate::engine::protocol::membership::join::identity_request;
 use crate::error::history_conflict;
-use crate::message::{Body, Message, Quiesce};
-use crate::types::{LogId, TypeConfig};
+use crate::message::{AppendResult, Body, Message, Quiesce};
+use crate::types::{LogId, Term, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
+    /// Whether the committed membership has removed `leader`, which then learns that. A leader that removes itself may finish its term.
+    ///
+    /// The id may have returned with another store while this node lagged. A message does not name its sender's store, so this node asks.
+    #[inline]
+    pub(super) fn ignores_removed_leader(&mut self, leader: C::NodeId, term: Term) -> bool {
+        if term == self.term && self.leader() == Some(leader) || self.log.membership().is_member(leader) {
+            return false;
+        }
+        let committed = &self.log.committed_membership().membership;
+        let Some(store) = committed.store(leader).filter(|_| !committed.is_member(leader)) else {
+            return false;
+        };
+        let has_returned = self.returned_leader.as_deref().is_some_and(|it| it.0 == leader && it.1 != store);
+        if has_returned || !committed.names(self.id, self.store) {
+            return false;
+        }
+        self.notify_if_removed(leader, None);
+        let stale = Body::AppendResponse { result: AppendResult::StaleTerm };
+        self.send(leader, if term < self.term { stale } else { identity_request(0) });
+        true
+    }
+
     /// The entry by which `message`, in whatever term, proves that this sole voter has lost data.
     #[inline]
     pub(super) fn missed_entry(&self, message: &Message<C>) -> Option<LogId> {
@@ -20,8 +45,9 @@ impl<C: TypeConfig> Engine<C> {
         }
         let committed = match &message.body {
             Body::Heartbeat { commit, .. } | Body::Commit { commit } => *commit,
+            Body::Removed { membership, .. } => *membership,
             Body::Quiesce(Quiesce::Request { last, .. }) => *last,
-            // A follower stops for this too, but may start again.
+            // A follower stops for this too.
             Body::Append { prev, .. }
                 if self.term <= message.term && self.log.contradicts_committed(*prev) =>
             {
@@ -47,7 +73,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn on_missed_entry(&mut self, now: Instant, leader: C::NodeId, missed: LogId) {
         self.mark_dirty();
         self.step_down(now);
-        if self.counters.elections_won == 0 && !self.log.contradicts_committed(missed) {
+        let has_served = 0 < self.counters.elections_won || self.contradicted_at.is_some();
+        if !has_served && !self.log.contradicts_committed(missed) {
             return self.disown_store(leader, missed);
         }
         self.stop_for_conflict(now, missed, history_conflict(missed));

@@ -33,6 +33,9 @@ impl<C: TypeConfig> Engine<C> {
             }
             _ => {}
         }
+        if rules.is_from_leader() && self.ignores_removed_leader(from, message.term) {
+            return;
+        }
         if let Some(missed) = self.missed_entry(&message) {
             return self.on_missed_entry(now, from, missed);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use openconsensus::{HealthFault, MembershipChange, StartError, recover_cluster};
+use openconsensus::{HealthFault, MembershipChange, recover_cluster};
 use openconsensus_memstore::MemStateMachine;
 use openconsensus_tests::{Cluster, ClusterOptions, CrashRuntime, eventually, eventually_within, put};
 
@@ -24,7 +24,7 @@ async fn outgrow(cluster: &Cluster) -> u64 {
 
 /// The copy's term is below, equal to or above the real leader's. Its log is shorter or longer, and may be purged.
 #[tokio::test(start_paused = true)]
-async fn old_copy_that_has_served_stops_for_good() {
+async fn old_copy_that_has_served_stops_whenever_its_cluster_calls() {
     for (restarts, transfers) in [(0, 2), (0, 0), (2, 0)] {
         for (entries, is_purged) in [(1, false), (100, false), (100, true)] {
             let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;
@@ -52,9 +52,12 @@ async fn old_copy_that_has_served_stops_for_good() {
             assert!(fatal.is_some_and(|fatal| fatal.history_conflict().is_some()), "{case:?}: {cluster:?}");
             cluster.raft(2).write(put("later", "v")).await.unwrap();
             cluster.stop(1).await;
+            let restarted = cluster.start(1).await;
+            run_for_ms(2000).await;
+            let fatal = restarted.metrics().latest().fatal.clone();
+            assert!(fatal.is_some_and(|fatal| fatal.history_conflict().is_some()), "{case:?}: {cluster:?}");
+            cluster.stop(1).await;
             cluster.network().isolate(1);
-            let restarted = cluster.try_start(1).await;
-            assert!(matches!(restarted, Err(StartError::HistoryConflict(_))), "{case:?}: {restarted:?}");
 
             // The operator may still choose this history.
             let state = MemStateMachine::persistent(&cluster.machine_disk(1));

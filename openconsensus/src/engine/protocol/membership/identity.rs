@@ -233,8 +233,8 @@ impl<C: TypeConfig> Engine<C> {
     pub(in crate::engine::protocol) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
         tracing::error!(
             name: "raft.data_lost", node = %self.id, %leader, %lost, has = %self.log.last(),
-            "this node has lost entries that it had acknowledged, and no longer takes part: replace it, under a new id, \
-             or remove it and add it again with empty stores"
+            "this node has lost entries that it had acknowledged, and no longer takes part: keep its data aside, and replace \
+             it under a new id, or remove it and add it again with empty stores"
         );
         self.store = self.store.next();
         self.removal = Removal::default();

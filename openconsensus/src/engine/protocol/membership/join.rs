@@ -160,14 +160,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let (request_id, deadline) = (joining.id, joining.deadline);
         for id in joining.pending.keys().copied().collect::<Vec<_>>() {
-            self.send(
-                id,
-                Body::IdentityRequest {
-                    request_id,
-                    deployment: DeploymentId::NONE,
-                    application_data: Vec::new(),
-                },
-            );
+            self.send(id, identity_request(request_id));
         }
         let next = now + millis(self.config.heartbeat_interval_ms());
         self.timers.set(Timer::Join, next.min(deadline));
@@ -249,6 +242,9 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         let is_match = |joining: &&mut Joining<C>| Some(joining.id) == request_id;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
+            if request_id == Some(0) {
+                self.returned_leader = Some(Box::new((from, who.store)));
+            }
             return self.check_peer_identity(from, who, request_id.is_none());
         };
         if joining.pending.remove(&from).is_none() {
@@ -429,6 +425,11 @@ impl<C: TypeConfig> Engine<C> {
             (Ok(()), _) | (_, Purpose::Bootstrap { .. }) => self.join(now, *joining),
         }
     }
+}
+
+/// A host adds its deployment, and the group's data.
+pub(in crate::engine::protocol) fn identity_request<C: TypeConfig>(request_id: u64) -> Body<C> {
+    Body::IdentityRequest { request_id, deployment: DeploymentId::NONE, application_data: Vec::new() }
 }
 
 /// A host adds its deployment.

@@ -43,6 +43,7 @@ impl<C: TypeConfig> Engine<C> {
         // Reject a snapshot that no leader of this cluster could have, or that is addressed to another store.
         let is_misplaced = checked.is_err()
             || !self.accepts(now, snapshot.recipient, true)
+            || self.ignores_removed_leader(snapshot.leader, snapshot.term)
             || self.log.contradicts_committed(last);
         if is_misplaced || snapshot.term < self.term || snapshot.leader == self.id || self.conflict.is_some()
         {
