@@ -163,7 +163,13 @@ impl<C: TypeConfig> Leader<C> {
         }
         let next =
             if goal.is_empty() { current.toward(voters, nodes) } else { current.with_goal(goal, nodes) };
-        if next == *current { Err(ChangeMembershipError::Empty) } else { Ok(next) }
+        if next != *current {
+            return Ok(next);
+        }
+        if let MembershipChange::Set { nodes, .. } = change {
+            nodes.keys().try_for_each(|id| self.check_store(cx, *id))?;
+        }
+        Err(ChangeMembershipError::Empty)
     }
 
     /// Applies `change` to `voters` and `nodes`, which start as the current ones.

@@ -37,6 +37,8 @@ pub(in crate::engine) struct Joining<C: TypeConfig> {
 enum Purpose<C: TypeConfig> {
     Bootstrap { request: RequestId, cluster: ClusterId, nodes: BTreeMap<C::NodeId, C::Node> },
     Change { requester: Requester<C>, change: MembershipChange<C>, expected: Option<LogId> },
+    // The `error` says that a change already holds, which is true if the members that it names still have their stores.
+    Repetition { requester: Requester<C>, error: ChangeMembershipError<C> },
 }
 
 /// New members whose schemas the leader needs.
@@ -120,8 +122,35 @@ impl<C: TypeConfig> Engine<C> {
             Ok(newcomers) => {
                 self.start_handshake(now, Purpose::Change { requester, change, expected }, newcomers);
             }
-            Err(error) => self.respond_to_change(requester, Err(error)),
+            Err(error) => match self.repeated_members(&change, &error) {
+                None => self.respond_to_change(requester, Err(error)),
+                Some(_) if is_joining => {
+                    let pending = self.log.membership_at().log_id;
+                    self.respond_to_change(requester, Err(ChangeMembershipError::InProgress { pending }));
+                }
+                Some(nodes) => self.start_handshake(now, Purpose::Repetition { requester, error }, nodes),
+            },
         }
+    }
+
+    /// The other members that `change` adds or promotes again, if that is why it fails with `error`. A caller takes that for success.
+    fn repeated_members(
+        &self,
+        change: &MembershipChange<C>,
+        error: &ChangeMembershipError<C>,
+    ) -> Option<BTreeMap<C::NodeId, C::Node>> {
+        let mut nodes = self.log.membership().nodes().clone();
+        match (change, error) {
+            (MembershipChange::AddLearners(added), ChangeMembershipError::AlreadyMember { .. }) => {
+                nodes.retain(|id, node| added.get(id) == Some(node));
+            }
+            (MembershipChange::Promote(ids), ChangeMembershipError::WrongRole { .. }) => {
+                nodes.retain(|id, _| ids.contains(id));
+            }
+            _ => return None,
+        }
+        nodes.remove(&self.id);
+        (!nodes.is_empty()).then_some(nodes)
     }
 
     /// Whether `id` is that of a recorded former member, and cannot return. A host deletes replicas by their ids, and a split-off
@@ -265,7 +294,15 @@ impl<C: TypeConfig> Engine<C> {
         let is_recorded = !who.store.is_none() && membership.stores().any(|store| store == who.store);
         // Another change may have forgotten the former member since this node was asked.
         let is_returning = !ours.is_none() && who.is_returning;
-        if is_returning || membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster)
+        if matches!(joining.purpose, Purpose::Repetition { .. })
+            && [ours, ClusterId::NONE].contains(&who.cluster)
+        {
+            if !membership.names(from, who.store) {
+                return self.reject_join(JoinError::IdUsed { id: from });
+            }
+            self.advance_handshake(now);
+        } else if is_returning
+            || membership.store(from).is_some() && [ours, ClusterId::NONE].contains(&who.cluster)
         {
             if is_recorded || !is_returning {
                 return self.reject_join(JoinError::IdUsed { id: from });
@@ -313,7 +350,9 @@ impl<C: TypeConfig> Engine<C> {
             Purpose::Bootstrap { request, .. } => {
                 self.reply(request, Reply::InitializeFailed(initialize_error))
             }
-            Purpose::Change { requester, .. } => self.respond_to_change(requester, Err(change_error)),
+            Purpose::Change { requester, .. } | Purpose::Repetition { requester, .. } => {
+                self.respond_to_change(requester, Err(change_error));
+            }
         }
     }
 
@@ -350,6 +389,7 @@ impl<C: TypeConfig> Engine<C> {
                 };
                 self.respond_to_change(requester, started);
             }
+            Purpose::Repetition { requester, error } => self.respond_to_change(requester, Err(error)),
         }
     }
 
@@ -422,7 +462,9 @@ impl<C: TypeConfig> Engine<C> {
         self.resume(now);
         match (verdict, &joining.purpose) {
             (Err(error), Purpose::Change { requester, .. }) => self.respond_to_change(*requester, Err(error)),
-            (Ok(()), _) | (_, Purpose::Bootstrap { .. }) => self.join(now, *joining),
+            (Ok(()), _) | (_, Purpose::Bootstrap { .. } | Purpose::Repetition { .. }) => {
+                self.join(now, *joining)
+            }
         }
     }
 }
