@@ -341,15 +341,14 @@ impl Config {
     /// The [start wait](crate::guide::membership#the-start-wait) of a standalone node whose network has this
     /// [`reconnect_delay`](crate::RaftNetwork::reconnect_delay).
     ///
-    /// It is the longer of that delay and three maximum election timeouts, for which a former leader may be silent, plus one such timeout and a
-    /// heartbeat interval. With an election timeout of 1 s, that makes 8.2 s.
+    /// It is the longer of that delay and the maximum election timeout, plus one such timeout and a heartbeat
+    /// interval. With an election timeout of 1 s, that makes 4.2 s.
     ///
     /// On a [`Host`](crate::Host), a maximum election timeout is added to the network's delay, and the wait counts from the return of
     /// `Host::start`. A group that is opened later waits only if a leader has just called it there.
     pub fn start_wait(&self, reconnect_delay: Duration) -> Duration {
-        // A leader that has lost its quorum with this node is silent until it campaigns, after two timeouts more than others.
-        let silence = reconnect_delay.max(Duration::from_millis(3 * self.election_timeout_ms_max()));
-        // It may step down one timeout after this node's start. And a candidate repeats a lost request once per timeout.
+        // A cluster without a leader calls once per timeout, and the first call may be lost while the network connects.
+        let silence = reconnect_delay.max(Duration::from_millis(self.election_timeout_ms_max()));
         silence + Duration::from_millis(self.election_timeout_ms_max() + self.heartbeat_interval_ms())
     }
 }

@@ -97,6 +97,7 @@ async fn a_leader_whose_listener_and_inbound_connections_close_is_replaced() {
         nodes.insert(id, (raft, started));
     }
     let addresses = nodes.iter().map(|(id, (_, started))| (*id, started.node.clone())).collect();
+    nodes[&1].0.skip_start_wait();
     nodes[&1].0.initialize(addresses).await.unwrap();
     let patience = Duration::from_secs(60);
     let leader = nodes[&1].0.wait(patience).leader().await.unwrap();

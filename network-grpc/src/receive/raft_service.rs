@@ -130,7 +130,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         let recipient = of_this_cluster.map(|hello| hello.recipient_id.clone());
         let handshake = || {
             let id = shared.local.check::<K>(hello, metadata, connection).map_err(|status| {
-                let wrong_id = |wanted| self.inner.receiver().ok()?.wrong_network_id(shared.local.id, wanted);
+                let wrong_id = |wanted| self.inner.receiver().ok()?.on_call_rejected(shared.local.id, wanted);
                 recipient.as_deref().and_then(wrong_id).map_or(status, Status::failed_precondition)
             })?;
             let checked = self.check.as_ref().map_or(Ok(()), |check| check(connection, id));

@@ -88,6 +88,7 @@ async fn start_three_nodes(config: &Config) -> BTreeMap<u64, Running> {
         nodes.insert(id, Running::start(Stores::new(id), config.clone(), &free_address()).await);
     }
     let members = nodes.iter().map(|(id, node)| (*id, node.address.clone())).collect();
+    nodes[&1].raft.skip_start_wait();
     nodes[&1].raft.initialize(members).await.unwrap();
     leader(&nodes).await;
     nodes

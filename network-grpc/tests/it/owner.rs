@@ -56,6 +56,7 @@ async fn bootstrap_names_the_network_that_was_given_the_wrong_id() {
         addresses.insert(id, server.local_addr().to_string());
         nodes.push((raft.clone(), server.serve(network.service(raft), None)));
     }
+    nodes[0].0.skip_start_wait();
     let error = nodes[0].0.initialize(addresses).await.unwrap_err().to_string();
     assert!(error.contains("node 2 is at this address, but was given the network of node 1"), "{error}");
     assert!(!error.contains("correct the address"), "{error}");

@@ -63,6 +63,7 @@ async fn hosts_reconnect_after_all_addresses_change() {
             ));
         }
         if !has_moved {
+            running[0].0.skip_start_wait();
             running[0].0.initialize(addresses).await.unwrap();
         }
         for (raft, ..) in &running {

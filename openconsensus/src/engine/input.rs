@@ -90,7 +90,7 @@ pub enum Input<C: TypeConfig> {
         request: RequestId,
     },
     /// Bootstrap a cluster. This node is the first voter; the other `nodes` become voters once they have caught up.
-    /// With no other node, it waits for the end of the [start wait](super::Engine::set_start_wait). Reply: `Initialized` or `InitializeFailed`.
+    /// It waits for the end of the [start wait](super::Engine::set_start_wait). Reply: `Initialized` or `InitializeFailed`.
     #[doc(alias = "bootstrap")]
     Initialize {
         /// The request id.
@@ -135,6 +135,9 @@ pub enum Input<C: TypeConfig> {
         /// The time. That of the step ends the wait at once.
         at: Instant,
     },
+    /// The network has rejected a peer's call under this cluster's name, such as one for another node id. A cluster may have a member at
+    /// this address, so the node does not bootstrap for ten maximum election timeouts.
+    CallRejected,
     /// The clock was paused or has jumped, so more time has passed than the steps show. Ends a leader's lease. Step with it before any
     /// other input of that time. Leases tolerate unreported pauses that total a sixteenth of
     /// [`election_timeout_ms`](crate::Config::election_timeout_ms) within twice that timeout.

@@ -49,7 +49,7 @@ use super::features::schemas::SchemaGate;
 use super::features::stall_timeout::StallTimeout;
 use super::timer::{Rng, Timer, Timers};
 use super::{Input, Recovered, Reply, RequestId, WriteId, fingerprint};
-use alone::LoneBootstrap;
+use alone::WaitingBootstrap;
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use forward::Forwarded;
@@ -113,12 +113,14 @@ pub struct Engine<C: TypeConfig> {
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
     claim: Option<Box<Claim>>,
-    lone_bootstraps: Vec<LoneBootstrap<C>>,
+    waiting_bootstraps: Vec<WaitingBootstrap<C>>,
     codecs: CodecGate<C>,
     /// The latest sender whose message was rejected as misaddressed or invalid, and when.
     rejected_sender: Option<Box<(RejectedSender<C>, Instant)>>,
     /// The latest such sender that was logged, and when.
     logged_rejected_sender: Option<Box<(RejectedSender<C>, Instant)>>,
+    /// The time of the latest [`Input::CallRejected`].
+    rejected_call_at: Option<Instant>,
     /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store since.
     is_loss_revealed: bool,
     /// See [`HardState::disputed_at`].
@@ -179,8 +181,8 @@ fingerprint! { Engine<C> {
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
     // The stall timeout only delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
-        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, lone_bootstraps,
-        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader
+        schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, waiting_bootstraps,
+        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader, rejected_call_at
 } }
 
 /// Why the driver should queue writes for now.
@@ -287,11 +289,12 @@ impl<C: TypeConfig> Engine<C> {
             former_members: FormerMembers::default(),
             joining: None,
             claim: None,
-            lone_bootstraps: Vec::new(),
+            waiting_bootstraps: Vec::new(),
             schemas: SchemaGate::default(),
             codecs: CodecGate::default(),
             rejected_sender: None,
             logged_rejected_sender: None,
+            rejected_call_at: None,
             is_loss_revealed: false,
             disputed_at: recovered.hard_state.disputed_at,
             held_replies: Vec::new(),
@@ -387,6 +390,7 @@ impl<C: TypeConfig> Engine<C> {
             Input::Campaign => self.on_campaign(now, VoteKind::Pre),
             Input::ForceCampaign => self.on_campaign(now, VoteKind::Normal),
             Input::EndStartWait { at } => self.shorten_start_wait(now, at),
+            Input::CallRejected => self.on_call_rejected(now),
             Input::ClockJumped => self.on_clock_jump(),
             Input::PauseElections { paused } => self.on_pause_elections(now, paused),
             Input::PauseHeartbeats { paused } => self.heartbeats_paused = paused,
@@ -463,6 +467,7 @@ impl<C: TypeConfig> Engine<C> {
         while let Some(timer) = self.timers.take_due(now) {
             match timer {
                 Timer::Start => self.end_start_wait(now),
+                Timer::Call => self.call_voters(now),
                 Timer::Election => self.on_election_timeout(now),
                 Timer::Tick if self.as_leader().is_some() => self.tick(now),
                 Timer::Tick => self.tick_follower(now),

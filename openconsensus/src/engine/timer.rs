@@ -28,10 +28,12 @@ pub(super) enum Timer {
     Commit,
     /// On a quiesced leader: probe absent members, and confirm the commit index.
     Settle,
+    /// On a former leader that has yet to campaign: call the voters.
+    Call,
 }
 
 /// The order in which timers fire when several are due.
-const TIMERS: [Timer; 10] = [
+const TIMERS: [Timer; 11] = [
     Timer::Start,
     Timer::Election,
     Timer::Tick,
@@ -42,6 +44,7 @@ const TIMERS: [Timer; 10] = [
     Timer::Join,
     Timer::Commit,
     Timer::Settle,
+    Timer::Call,
 ];
 
 /// One deadline for each timer, or none.

@@ -264,10 +264,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
             return Err(not_connected("the node has stopped"));
         }
         if let Some(reason) = self.client.objection(&header).map_err(CodecError::into_unsupported)? {
-            let is_misdirected =
-                |to: &_| header.cluster == self.client.cluster && *to != C::host(self.client.id);
-            let wanted = K::decode_node_id(header.to.clone()).ok().filter(is_misdirected);
-            let wrong_id = wanted.and_then(|id| receiver.wrong_network_id(self.client.id, &id.to_string()));
+            let wanted =
+                K::decode_node_id(header.to.clone()).ok().filter(|_| header.cluster == self.client.cluster);
+            let wrong_id = wanted.and_then(|id| receiver.on_call_rejected(self.client.id, &id.to_string()));
             return Ok(Response::Refused(wrong_id.unwrap_or(reason)));
         }
         Ok(match request {

@@ -47,10 +47,13 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         Vec::new()
     }
 
-    /// The error for a call to `wanted`, if that node is here although its network has another id, `network`.
+    /// Reports that the network has rejected a call to `wanted` under this cluster's name. Returns a better error if that node is here,
+    /// although its network has another id, `network`.
     #[doc(hidden)]
-    fn wrong_network_id(&self, network: C::NodeId, wanted: &str) -> Option<String> {
-        let host = C::host(self.local_nodes().first()?.1.id());
+    fn on_call_rejected(&self, network: C::NodeId, wanted: &str) -> Option<String> {
+        let (_, node) = self.local_nodes().into_iter().next()?;
+        node.report_rejected_call();
+        let host = C::host(node.id());
         (host != network && host.to_string() == wanted).then(|| {
             format!(
                 "node {host} is at this address, but was given the network of node {network}; create its network with \

@@ -34,8 +34,8 @@ impl<C: TypeConfig> Raft<C> {
     /// running with empty stores. Call it on one node, or with the same list on several, of which one then
     /// proceeds.
     ///
-    /// It is safe at every start while another of the `nodes` keeps its data. If `nodes` names only this node, the call first lets the
-    /// [start wait](crate::guide::membership#the-start-wait) pass, and fails if a cluster calls the node meanwhile.
+    /// It is safe at every start. The call first lets the [start wait](crate::guide::membership#the-start-wait) pass, and fails if a
+    /// cluster calls the node meanwhile.
     ///
     /// Returns when all nodes are voters. Writes wait until then.
     ///
@@ -50,12 +50,13 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
         let voters: BTreeSet<_> = nodes.keys().copied().collect();
         let cluster = ClusterId::generate(self.shared().clock.random_bits());
-        let deadline = self.shared().clock.now() + CONNECT_TIMEOUT;
+        // It counts from the first failure, which follows the start wait.
+        let (clock, mut deadline) = (&self.shared().clock, None);
         let reply = loop {
             let input = Input::Initialize { request: UNASSIGNED_ID, cluster, nodes: nodes.clone() };
             match self.call_engine(input).await? {
                 Reply::InitializeFailed(InitializeError::Join(JoinError::Silent { .. }))
-                    if self.shared().clock.now() < deadline => {}
+                    if clock.now() < *deadline.get_or_insert(clock.now() + CONNECT_TIMEOUT) => {}
                 reply => break reply,
             }
         };

@@ -14,15 +14,22 @@ const ELECTION_TIMEOUTS: u64 = 10;
 
 impl<C: TypeConfig> Raft<C> {
     /// Ends the [start wait](crate::guide::membership#the-start-wait), so that a sole voter leads at once, and
-    /// [`initialize`](Self::initialize) with one node proceeds at once.
+    /// [`initialize`](Self::initialize) proceeds at once.
     ///
-    /// It is for tests, and for programs whose cluster never has a second node. In any other, a node that has lost its disk or runs on an
+    /// It is for tests, and for programs whose cluster never gains a node. In any other, a node that has lost its disk or runs on an
     /// old copy would serve a second history.
     ///
     /// With leases, a leader that has just removed or demoted itself may still hold this node's promise. Unless its stores rule that out, the
     /// sole voter still waits for `election_timeout_ms`. It owes no promise after a bootstrap, restore, recovery or import.
     pub fn skip_start_wait(&self) {
         self.end_start_wait_at(self.shared().clock.now());
+    }
+
+    /// See [`Input::CallRejected`].
+    pub(crate) fn report_rejected_call(&self) {
+        if !self.is_initialized() {
+            let _stopped = self.push(Event::input(Input::CallRejected));
+        }
     }
 
     pub(crate) fn end_start_wait_at(&self, at: std::time::Instant) {

@@ -37,6 +37,9 @@ pub struct ServeArgs<P: Service> {
     /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing wait for them
     #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = Variable(BoolishValueParser::new()))]
     no_bootstrap: bool,
+    /// For tests and demos: an empty node skips its start wait
+    #[arg(long, hide = true)]
+    bootstrap_at_once: bool,
     /// Run only in the cluster with this id, which `status` prints: exit on another cluster's directory, join no other
     /// cluster, and never bootstrap. Set it once the cluster exists. Restore and recovery change the id
     #[arg(long, env = env_name::<P>("REQUIRE_CLUSTER_ID"), value_name = "ID", value_parser = trimmed(parse_id))]
@@ -194,6 +197,7 @@ impl<P: Service> ServeArgs<P> {
         }
         let plan = &mut builder.plan;
         plan.forbids_bootstrap = self.no_bootstrap;
+        plan.bootstraps_at_once = self.bootstrap_at_once;
         plan.required_cluster = self.require_cluster_id;
         plan.log_hold_bytes = self.log_hold_bytes;
         plan.snapshot_policy = self.snapshot_policy;

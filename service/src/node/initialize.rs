@@ -1,5 +1,7 @@
 //! Bootstraps a cluster from a list of ids and addresses.
 
+use std::time::Duration;
+
 use openconsensus::{InitializeError, JoinError, Raft};
 
 use super::plan::{Origin, Plan, check_own_entry};
@@ -7,6 +9,8 @@ use crate::NodeTypes;
 use crate::address::NodeList;
 use crate::process::outcome::{Failure, Result};
 use crate::server::AnyRaft;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The list to bootstrap from, if the node is empty and has one. Otherwise it logs what the node waits for.
 pub(super) fn members_to_bootstrap(raft: &AnyRaft, address: &str, plan: &Plan) -> Result<Option<NodeList>> {
@@ -76,5 +80,6 @@ pub(super) async fn initialize<C: NodeTypes>(raft: &Raft<C>, list: &NodeList) ->
             tracing::info!("{status}");
             logged = status;
         }
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

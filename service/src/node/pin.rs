@@ -173,7 +173,7 @@ impl<C: NodeTypes> Receiver<C> for PinnedReceiver<C> {
         self.raft.local_nodes()
     }
 
-    fn wrong_network_id(&self, network: u64, wanted: &str) -> Option<String> {
-        self.raft.wrong_network_id(network, wanted)
+    fn on_call_rejected(&self, network: u64, wanted: &str) -> Option<String> {
+        self.raft.on_call_rejected(network, wanted)
     }
 }

@@ -73,6 +73,7 @@ pub(crate) struct Plan {
     pub(super) disk_reserve_bytes: u64,
     pub(super) origin: Origin,
     pub(crate) forbids_bootstrap: bool,
+    pub(crate) bootstraps_at_once: bool,
     pub(crate) required_cluster: Option<ClusterId>,
     /// Where a restored sole voter without a list looks for other restores of the same cluster. Its start sets them.
     pub(super) sibling_addresses: Vec<String>,
@@ -114,6 +115,7 @@ impl Plan {
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             origin: Origin::Restarts,
             forbids_bootstrap: false,
+            bootstraps_at_once: false,
             required_cluster: None,
             sibling_addresses: Vec::new(),
             voters_target: 0,

@@ -48,6 +48,9 @@ impl<S: Store> Stores<S> {
             }
         };
         let raft = started.map_err(start_failure)?;
+        if plan.bootstraps_at_once && !raft.is_initialized() {
+            raft.skip_start_wait();
+        }
         runtime.admit(Arc::new(raft.clone()), plan).await?;
         Ok(raft)
     }

@@ -44,6 +44,7 @@ impl Hosts {
     /// Bootstraps a group on all hosts, and returns its leader, which is on the first host.
     async fn bootstrap(&self, group: GroupId) -> Result<Raft<Kv>, Failure> {
         let raft = self.hosts[0].open(group, 1).await?;
+        raft.skip_start_wait();
         raft.initialize((1..=3).map(|id| (id, String::new())).collect()).await?;
         raft.wait(WAIT_MAX).leader().await?;
         Ok(raft)

@@ -146,6 +146,7 @@ async fn bootstrap<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R, F>) {
         nodes.start(id).await;
     }
     let voters = (1..=3).map(|id| (id, Nodes::<R, F>::address(id))).collect();
+    nodes.raft(1).skip_start_wait();
     nodes.raft(1).initialize(voters).await.expect("failed to initialize a fresh node");
     nodes.leader().await;
 }

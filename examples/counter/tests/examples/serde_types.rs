@@ -101,6 +101,7 @@ impl Cluster {
             let server = GrpcServer::bind(address).await.unwrap();
             running.push((raft.clone(), reader, server.serve(network.service(raft), None)));
         }
+        running[0].0.skip_start_wait();
         match running[0].0.initialize(nodes).await {
             Err(InitializeError::AlreadyInitialized { .. }) => running[0].0.campaign().unwrap(),
             result => result.unwrap(),

@@ -68,7 +68,7 @@ impl Cluster {
         };
         loop {
             let members = cluster.nodes.member_list();
-            (1..=count).try_for_each(|id| cluster.spawn(id, &["--init", &members]))?;
+            (1..=count).try_for_each(|id| cluster.spawn(id, &["--init", &members, "--bootstrap-at-once"]))?;
             let Err(failure) = cluster.wait_healthy("the new cluster to serve", timeout).await else { break };
             cluster.nodes =
                 cluster.nodes.retry_on_port_conflict()?.ok_or_else(|| cluster.explain(failure))?;

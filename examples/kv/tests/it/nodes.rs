@@ -181,6 +181,12 @@ impl Node {
         if !extra.contains(&"--election-timeout-ms") && !self.is_alone.load(Ordering::Relaxed) {
             args.extend(["--election-timeout-ms", "2000"]);
         }
+        let lists_several = |pair: &[&str]| ["--init", "--peers"].contains(&pair[0]) && pair[1].contains(',');
+        if extra.windows(2).any(lists_several)
+            || extra.iter().any(|it| it.starts_with("--init=") && it.contains(','))
+        {
+            args.push("--bootstrap-at-once");
+        }
         args.iter().chain(extra).map(|arg| (*arg).to_owned()).collect()
     }
 
@@ -192,7 +198,7 @@ impl Node {
         self.spawn(command);
     }
 
-    /// Starts the only voter of a restored or recovered cluster. The usual election timeout would make its start wait last 16 s.
+    /// Starts the only voter of a restored or recovered cluster. The usual election timeout would make its start wait last 8 s.
     #[track_caller]
     pub(crate) fn start_alone(&mut self) {
         self.start(&["--election-timeout-ms", "400"]);

@@ -71,9 +71,9 @@ impl<C: TypeConfig> Published<C> {
             }),
             Awaited::Learner(id) => (self.obstacle().or_else(|| self.unhealthy_peer(|peer| peer == id)))
                 .unwrap_or_else(|| format!("node {id} has not caught up")),
-            Awaited::Handshake => "a listed node has not responded: check that all of them run".into(),
+            Awaited::Handshake => "the node is in its start wait, or a listed node has not responded: check that all of them run".into(),
             Awaited::StartWait => self.own_fault().unwrap_or_else(|| {
-                "before it serves alone, a node waits four maximum election timeouts for a call of an existing cluster".into()
+                "before it serves alone, a node waits for a call of an existing cluster".into()
             }),
             Awaited::Digests => "a member has not sent the digest of its state".into(),
             Awaited::Stores => self

@@ -114,6 +114,7 @@ fn is_request<C: TypeConfig>(input: &Input<C>) -> bool {
         | Input::HostSilent { .. }
         | Input::HostDown { .. }
         | Input::HostUp { .. }
+        | Input::CallRejected
         | Input::ClockJumped
         | Input::Unreachable { .. }
         | Input::Persisted { .. }

@@ -1,4 +1,4 @@
-//! A node that would serve alone first waits for a cluster that lists it.
+//! A node that is about to found a history first waits for a cluster that lists it.
 //!
 //! An empty node cannot tell a first start from a lost disk, and a sole voter cannot tell its stores from a copy that was made before
 //! the cluster grew. Neither knows whom to ask, but that cluster's leader keeps calling.
@@ -7,25 +7,27 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::engine::timer::Timer;
-use crate::engine::{Engine, Input, RequestId, Role, millis};
+use crate::engine::{Engine, Input, Reply, RequestId, Role, millis};
+use crate::error::{InitializeError, JoinError};
+use crate::message::VoteKind;
 use crate::monitoring::health::HealthFault;
 use crate::types::{ClusterId, LogId, TypeConfig};
 
-/// A bootstrap with one node, which waits for the end of the start wait.
+/// A bootstrap that waits for the end of the start wait.
 #[derive(Clone, Debug)]
-pub(super) struct LoneBootstrap<C: TypeConfig> {
+pub(super) struct WaitingBootstrap<C: TypeConfig> {
     pub(super) request: RequestId,
     pub(super) cluster: ClusterId,
     pub(super) nodes: BTreeMap<C::NodeId, C::Node>,
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Sets how long after `now` a sole voter campaigns, and an empty node bootstraps a cluster with itself alone. A leader that
+    /// Sets how long after `now` a sole voter campaigns, and an empty node bootstraps a cluster. A leader that
     /// lists this node must get through in that time. [`new`](Self::new) sets the [`start_wait`](crate::Config::start_wait) for a
     /// network that reconnects within a second. Call this before the first step.
     pub fn set_start_wait(&mut self, now: Instant, wait: Duration) {
-        let may_serve_alone = self.awaits_sole_election() || self.log.membership().is_empty();
-        self.timers.set_or_stop(Timer::Start, (may_serve_alone && !wait.is_zero()).then_some(now + wait));
+        let may_found = self.awaits_sole_election() || self.log.membership().is_empty();
+        self.timers.set_or_stop(Timer::Start, (may_found && !wait.is_zero()).then_some(now + wait));
         self.schedule_sole_election(now);
     }
 
@@ -66,18 +68,54 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn end_start_wait(&mut self, now: Instant) {
         self.timers.stop(Timer::Start);
         self.schedule_sole_election(now);
-        self.resume_lone_bootstraps(now);
+        self.resume_waiting_bootstraps(now);
     }
 
     /// Repeats the waiting bootstraps. Each fails if a cluster has called meanwhile.
-    pub(super) fn resume_lone_bootstraps(&mut self, now: Instant) {
-        for LoneBootstrap { request, cluster, nodes } in std::mem::take(&mut self.lone_bootstraps) {
-            self.on_initialize(now, request, cluster, nodes);
+    pub(super) fn resume_waiting_bootstraps(&mut self, now: Instant) {
+        for WaitingBootstrap { request, cluster, nodes } in std::mem::take(&mut self.waiting_bootstraps) {
+            match self.leader().filter(|id| nodes.contains_key(id)) {
+                // That node's wait has ended first.
+                Some(id) => self.reply(
+                    request,
+                    Reply::InitializeFailed(InitializeError::Join(JoinError::Founding { id })),
+                ),
+                None => self.on_initialize(now, request, cluster, nodes),
+            }
         }
     }
 
-    pub(super) fn fail_lone_bootstraps(&mut self) {
-        for LoneBootstrap { request, cluster, nodes } in std::mem::take(&mut self.lone_bootstraps) {
+    /// Notes a call that the network has rejected. A host is also called for the groups of others, so its nodes do not count these.
+    pub(super) fn on_call_rejected(&mut self, now: Instant) {
+        if !self.is_on_host {
+            self.rejected_call_at = Some(now);
+            self.resume_waiting_bootstraps(now);
+        }
+    }
+
+    /// Why this node may not bootstrap now, if a cluster calls it.
+    pub(super) fn objection_to_bootstrap(&self, now: Instant) -> Option<JoinError<C>> {
+        if let Some((id, cluster)) = self.calling_cluster(now) {
+            return Some(JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE });
+        }
+        let reason = "a cluster has a member at this address, and keeps calling: join that cluster, or give the new one another name";
+        let is_called = self.rejected_call_at.is_some_and(|at| self.is_recent_call(now, at));
+        is_called.then(|| JoinError::Refused { id: self.id, reason: reason.into() })
+    }
+
+    /// A former leader campaigns late. Until then it calls the voters, so that their start wait need not outlast its silence. The
+    /// request belongs to no campaign, so the responses are ignored.
+    pub(super) fn call_voters(&mut self, now: Instant) {
+        let next = now + millis(self.config.election_timeout_ms_max());
+        if matches!(self.role, Role::Follower(None)) {
+            self.send_vote_requests(VoteKind::Pre, 0);
+            let is_silent = self.timers.deadline(Timer::Election).is_some_and(|at| next < at);
+            self.timers.set_or_stop(Timer::Call, is_silent.then_some(next));
+        }
+    }
+
+    pub(super) fn fail_waiting_bootstraps(&mut self) {
+        for WaitingBootstrap { request, cluster, nodes } in std::mem::take(&mut self.waiting_bootstraps) {
             self.fail_input(Input::Initialize { request, cluster, nodes });
         }
     }

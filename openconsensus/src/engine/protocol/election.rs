@@ -62,6 +62,7 @@ impl<C: TypeConfig> Engine<C> {
     #[cold]
     pub(super) fn defer_campaign(&mut self, now: Instant) {
         self.restart_election_timer(now + self.head_start());
+        self.timers.set(Timer::Call, now + millis(self.config.election_timeout_ms_max()));
     }
 
     /// Leaves the other voters time for a first election timeout, and for one split vote.
@@ -290,7 +291,10 @@ impl<C: TypeConfig> Engine<C> {
 
     fn request_votes(&mut self) {
         let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &self.role else { return };
-        let (id, kind) = (campaign.id, campaign.kind);
+        self.send_vote_requests(campaign.kind, campaign.id);
+    }
+
+    pub(super) fn send_vote_requests(&mut self, kind: VoteKind, id: u64) {
         let last = self.log.last();
         let voters: Vec<_> = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
         for voter in voters {
@@ -423,7 +427,7 @@ impl<C: TypeConfig> Engine<C> {
         let (Role::PreCandidate(campaign) | Role::Candidate(campaign)) = &mut self.role else { return };
         if campaign.id != campaign_id || campaign.kind != kind {
             // The last responses to a successful pre-vote arrive during the vote, and are not late.
-            let has_timed_out = kind != VoteKind::Pre || campaign.kind == VoteKind::Pre;
+            let has_timed_out = campaign_id != 0 && (kind != VoteKind::Pre || campaign.kind == VoteKind::Pre);
             if granted && has_timed_out && !std::mem::replace(&mut campaign.has_logged_delay, true) {
                 tracing::warn!(
                     name: "raft.vote_late", node = %self.id, %from, election_timeout_ms = self.config.election_timeout_ms,

@@ -49,7 +49,7 @@ impl<C: TypeConfig> Engine<C> {
     /// Fails the pending requests that need the storage.
     fn fail_storage_requests(&mut self) {
         self.abort_join();
-        self.fail_lone_bootstraps();
+        self.fail_waiting_bootstraps();
         for held in std::mem::take(&mut self.held_replies) {
             self.reply(held.request, held.failure);
         }
@@ -100,6 +100,7 @@ impl<C: TypeConfig> Engine<C> {
             | Input::Campaign
             | Input::ForceCampaign
             | Input::EndStartWait { .. }
+            | Input::CallRejected
             | Input::ClockJumped
             | Input::PauseElections { .. }
             | Input::PauseHeartbeats { .. }

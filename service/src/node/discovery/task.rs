@@ -119,16 +119,6 @@ impl Task {
     }
 
     async fn initialize(&mut self, members: BTreeMap<u64, String>) {
-        // A node that lists only itself has no peer to ask whether it has lost the volume of a member.
-        if members.len() == 1
-            && let Some(call) = self.node.rejections().await.last_of_peer
-        {
-            return self.pace.warn(&format!(
-                "cannot bootstrap: a cluster has a member at this address ({}). To replace that member, list all nodes in \
-                 --peers. For a separate cluster, use --id and --init",
-                call.text
-            ));
-        }
         self.pace.info(&format!("all expected nodes are empty: bootstrapping a cluster of {members:?}"));
         let raft = self.node.raft.clone();
         // `initialize` also waits for the promotions. If a member is lost meanwhile, this loop must notice.

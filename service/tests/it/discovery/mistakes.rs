@@ -177,6 +177,22 @@ async fn node_that_is_not_in_its_list_stays_a_learner() {
 
 #[tokio::test]
 #[ignore = "needs some seconds"]
+async fn several_wiped_founders_bootstrap_no_second_cluster() {
+    let mut pods = Pods::new(5);
+    pods.expected = 5;
+    pods.start(0..5).await;
+    pods.await_voters().await;
+    pods.wipe(0).await;
+    pods.wipe(1).await;
+    (pods.expected, pods.keeps_start_wait) = (2, true);
+    pods.start(0..2).await;
+    pods.await_text(0, "/readyz", "has a member at this address").await;
+    assert!(pods.membership(0).is_empty() && pods.membership(1).is_empty());
+    pods.stop(0..5).await;
+}
+
+#[tokio::test]
+#[ignore = "needs some seconds"]
 async fn node_that_has_bootstrapped_alone_stops_a_rollout_and_serves_nothing_with_the_full_list() {
     let mut pods = Pods::new(3);
     pods.start(0..3).await;

@@ -21,6 +21,8 @@ pub(super) struct Pods {
     /// How many of them a starting node expects.
     pub(super) expected: usize,
     pub(super) tls: Option<Tls>,
+    /// Whether empty nodes with a list of several wait before they bootstrap.
+    pub(super) keeps_start_wait: bool,
     running: Vec<Option<Pod>>,
     dir: TempDir,
 }
@@ -37,7 +39,14 @@ impl Pods {
         let mut addresses = addresses(count);
         addresses.sort();
         let running = addresses.iter().map(|_| None).collect();
-        Self { addresses, expected: 3, tls: None, running, dir: tempfile::tempdir().unwrap() }
+        Self {
+            addresses,
+            expected: 3,
+            tls: None,
+            keeps_start_wait: false,
+            running,
+            dir: tempfile::tempdir().unwrap(),
+        }
     }
 
     pub(super) fn dir(&self, pod: usize) -> PathBuf {
@@ -62,9 +71,13 @@ impl Pods {
 
     pub(super) fn spawn(&mut self, pod: usize, builder: NodeBuilder<Counters>) {
         let ((stop, stopped), (announce, started)) = (oneshot::channel(), watch::channel(None));
+        let skips_start_wait = 1 < self.expected && !self.keeps_start_wait;
         let task = tokio::spawn(async move {
             let builder = builder.metrics("127.0.0.1:0");
             let run = builder.run_until(async { stopped.await.unwrap_or(()) }, |node| {
+                if skips_start_wait && !node.raft().is_initialized() {
+                    node.raft().skip_start_wait();
+                }
                 announce.send_replace(Some((NodeHandle::clone(node), node.metrics_address().unwrap())));
             });
             run.await

@@ -87,6 +87,7 @@ async fn each_job_is_finished_once_through_kills_and_a_replacement() {
     // The clients run in node 1, which is never killed.
     let mut children = BTreeMap::from([2, 3].map(|id| (id, spawn(id))));
     let (raft, reader, _serving) = start(1, &address(1), root.path()).await.unwrap();
+    raft.skip_start_wait();
     raft.initialize([1, 2, 3].map(|id| (id, address(id))).into()).await.unwrap();
     let rounds = Arc::new(AtomicU64::new(0));
     let is_done = Arc::new(AtomicBool::new(false));

@@ -118,7 +118,7 @@ impl<C: TypeConfig> Engine<C> {
         if message.body.is_from_leader_or_candidate() {
             self.announce_identity(from);
         }
-        self.resume_lone_bootstraps(now);
+        self.resume_waiting_bootstraps(now);
     }
 
     /// Whether a misaddressed message shows that this node has lost data. One for the former store of a
@@ -196,8 +196,11 @@ impl<C: TypeConfig> Engine<C> {
         now: Instant,
     ) -> Option<(C::NodeId, ClusterId)> {
         let &(RejectedSender { id, recipient, .. }, at) = self.rejected_sender.as_deref()?;
-        let is_recent = now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max());
-        (is_recent && !recipient.cluster.is_none()).then_some((id, recipient.cluster))
+        (self.is_recent_call(now, at) && !recipient.cluster.is_none()).then_some((id, recipient.cluster))
+    }
+
+    pub(in crate::engine::protocol) fn is_recent_call(&self, now: Instant, at: Instant) -> bool {
+        now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max())
     }
 
     /// Handles an unsolicited identity on the leader. A peer stops counting towards commits if its store is not the

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::engine::protocol::alone::LoneBootstrap;
+use crate::engine::protocol::alone::WaitingBootstrap;
 use crate::engine::protocol::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Reply, RequestId, millis};
@@ -86,8 +86,8 @@ impl<C: TypeConfig> Engine<C> {
         if let Some(error) = rejection {
             return self.reply(request, Reply::InitializeFailed(error));
         }
-        if nodes.len() == 1 && self.timers.is_set(Timer::Start) && self.calling_cluster(now).is_none() {
-            return self.lone_bootstraps.push(LoneBootstrap { request, cluster, nodes });
+        if self.timers.is_set(Timer::Start) && self.objection_to_bootstrap(now).is_none() {
+            return self.waiting_bootstraps.push(WaitingBootstrap { request, cluster, nodes });
         }
         self.clock.forget_peers();
         let mut others = nodes.clone();
@@ -223,6 +223,10 @@ impl<C: TypeConfig> Engine<C> {
             who.cluster = ClusterId::NONE;
             // The stores are needed again, so the application must not delete them.
             self.removal.revoke();
+        }
+        // A cluster that calls this node may not know the one that bootstraps.
+        if who.is_free() && inviter.is_none() {
+            who.cluster = self.calling_cluster(now).map_or(ClusterId::NONE, |(_, cluster)| cluster);
         }
         if who.is_free() && !inviter.is_none() {
             self.renew_claim(now, inviter);
@@ -400,11 +404,14 @@ impl<C: TypeConfig> Engine<C> {
             let error = InitializeError::AlreadyInitialized { last };
             return self.reply(request, Reply::InitializeFailed(error));
         }
-        // A member that has lost its disk, and lists none of the others, would create a second cluster.
+        // Members that have lost their disks, and list none of the others, would create a second cluster.
         self.expire_claim(now);
-        let claimed = self.claimant().map(|cluster| (self.id, cluster));
-        if let Some((id, cluster)) = self.calling_cluster(now).or(claimed) {
-            let error = JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE };
+        let claimed = self.claimant().map(|cluster| JoinError::NotEmpty {
+            id: self.id,
+            cluster,
+            ours: ClusterId::NONE,
+        });
+        if let Some(error) = self.objection_to_bootstrap(now).or(claimed) {
             return self.reply(request, Reply::InitializeFailed(InitializeError::Join(error)));
         }
         self.is_loss_revealed = false;

@@ -95,6 +95,7 @@ async fn bootstrap(host: &Host<Kv>, groups: u64, nodes: &BTreeMap<u64, String>) 
     let own = (1..=groups).filter(|group| group % 3 + 1 == host.id());
     let initialize = async |group| {
         let raft = host.open(group, host.id()).await?;
+        raft.skip_start_wait();
         raft.initialize(nodes.clone()).await?;
         Ok::<_, Failure>(())
     };

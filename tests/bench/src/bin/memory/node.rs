@@ -167,6 +167,7 @@ async fn lead(
     address: String,
 ) -> Result<(), Failure> {
     let members: BTreeMap<u64, String> = args.peer.iter().cloned().chain([(args.id, address)]).collect();
+    raft.skip_start_wait();
     raft.initialize(members).await?;
     raft.force_campaign()?;
     raft.wait(Duration::from_secs(20)).leader().await?;

@@ -128,6 +128,7 @@ impl Cluster {
             cluster.nodes[&id].raft.pause_elections(id != 1)?;
         }
         let leader = cluster.leader();
+        leader.skip_start_wait();
         leader.initialize(cluster.addresses.clone()).await?;
         leader.force_campaign()?;
         leader.wait(TIMEOUT).role(RoleName::Leader).await?;

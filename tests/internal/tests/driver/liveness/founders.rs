@@ -12,8 +12,8 @@ use super::fleet::{
 
 const GROUP: u64 = 1;
 
-/// With the fleet's settings: four maximum election timeouts and a heartbeat.
-const START_WAIT_MS: u64 = 4100;
+/// With the fleet's settings: two maximum election timeouts and a heartbeat. A host adds a third.
+const START_WAIT_MS: u64 = 2100;
 
 fn at_random(test: impl AsyncFn(&Fleet, &mut fastrand::Rng)) {
     for mode in BOTH_MODES {
@@ -159,7 +159,7 @@ fn calls_wait_for_the_start_wait_even_beyond_their_timeouts() {
         let (read, write, added) =
             futures::join!(raft.read(), raft.write(1), raft.add_learner(2, 0, Some(10 * TIMEOUT)));
         assert!(read.is_ok() && write.is_ok() && added.is_ok(), "{read:?} {write:?} {added:?}");
-        let wait = ms(START_WAIT_MS);
+        let wait = ms(START_WAIT_MS + if fleet.mode == Mode::Hosted { 1000 } else { 0 });
         let took = fleet.world.elapsed() - began;
         assert!(wait - ms(50) < took && took < wait + TIMEOUT, "{took:?}");
     });
@@ -201,7 +201,7 @@ fn start_wait_of_a_host_begins_when_its_last_group_is_open() {
         fleet.disks[&1].lock().replicas.get_mut(&2).unwrap().count.start_time =
             Some((ms(4000), fleet.world.any()));
         fleet.restart(1).await;
-        fleet.world.let_pass(ms(START_WAIT_MS - 100)).await;
+        fleet.world.let_pass(ms(START_WAIT_MS + 900)).await;
         assert_eq!(fleet.leadership(GROUP), None);
         fleet.soon("an election", || fleet.leader(GROUP).is_some()).await;
     });

@@ -59,6 +59,7 @@ async fn write_history() -> anyhow::Result<()> {
     }
     let write = async |group| {
         let first = node(members(group)[0], group)?;
+        first.skip_start_wait();
         first.initialize(members(group).into_iter().map(|id| (id, address(id))).collect()).await?;
         until(|| first.metrics().latest().leader.is_some()).await;
         first.write_many(vec![Put(it.command_bytes); it.history as usize]).await?;

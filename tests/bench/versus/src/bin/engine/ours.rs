@@ -134,6 +134,7 @@ impl Ours {
         };
         let mut group = Self { nodes: (1..=NODES).map(node).collect() };
         let nodes = (1..=NODES).map(|id| (id, ())).collect();
+        group.step(0, now, Input::EndStartWait { at: now });
         group.step(
             0,
             now,
