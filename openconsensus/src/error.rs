@@ -51,6 +51,14 @@ pub enum Fatal {
     /// acknowledged writes, so keep its stores and leave it stopped. See [the guide](crate::guide::failures#conflicting-histories).
     #[error("{0}")]
     HistoryConflict(String),
+    /// This node's cluster was restored or recovered as the named one. Or this node was restored or recovered from the named cluster, which
+    /// still has a leader. It does not start again until you [lift the fence](crate::guide::failures#fencing).
+    #[error(
+        "this node is fenced: cluster {0} serves in place of its own, and one of the two was restored or recovered from the other. \
+         Keep this node's data, which may have writes that the other lacks. To serve that data instead, stop the other cluster, and \
+         recover from this node"
+    )]
+    Fenced(crate::types::ClusterId),
 }
 
 /// Why a follower has stopped whose `leader` names an entry that contradicts one up to `committed`.
@@ -89,7 +97,11 @@ impl Fatal {
     pub fn history_conflict(&self) -> Option<&str> {
         match self {
             Self::HistoryConflict(details) => Some(details),
-            Self::Stopped | Self::LogStorage(_) | Self::StateMachine(_) | Self::Panicked(_) => None,
+            Self::Stopped
+            | Self::LogStorage(_)
+            | Self::StateMachine(_)
+            | Self::Panicked(_)
+            | Self::Fenced(_) => None,
         }
     }
 }
@@ -169,8 +181,7 @@ pub enum StartError {
         /// The last applied entry that the state machine reports.
         applied: LogId,
     },
-    /// The node has served as a sole voter, and has stopped for a [conflict of histories](Fatal::history_conflict). Its stores are
-    /// intact, and may have the only copy of acknowledged writes. [Choose a history](crate::guide::failures#conflicting-histories).
+    /// The node is [fenced](Fatal::Fenced). Its stores are intact, and may have the only copy of acknowledged writes.
     #[error("{0}")]
     HistoryConflict(String),
 }

@@ -19,8 +19,8 @@ mod write;
 use crate::entries::Entries;
 use crate::error::ChangeMembershipError;
 use crate::types::{
-    Condition, DeploymentId, Index, LogId, LogTime, MembershipChange, NodeIdentity, Recipient, Term,
-    TypeConfig,
+    ClusterId, Condition, DeploymentId, Index, LogId, LogTime, MembershipChange, NodeIdentity, Recipient,
+    Term, TypeConfig,
 };
 
 pub use clock::VoterClock;
@@ -328,6 +328,11 @@ pub enum Body<C: TypeConfig> {
     },
     /// A follower asks for a committed entry with a recent timestamp, for a [read](crate::Raft::read_time). Has no response.
     TimestampRequest,
+    /// The response to a leader or candidate whose cluster was restored or recovered. The receiver stops.
+    Superseded {
+        /// The sender's cluster.
+        successor: ClusterId,
+    },
 }
 
 /// The kind of a vote request.

@@ -42,6 +42,7 @@ pub(crate) use identity::mixed;
 pub use identity::{ClusterId, DeploymentId, HostIdentity, NodeIdentity, Recipient, StoreId};
 pub use ids::{GroupId, Index, LogId, Term};
 pub use log_time::{LogTime, Stamp};
+pub(crate) use membership::FORMAT_3;
 pub use membership::{
     Membership, MembershipAt, MembershipChange, MembershipFields, ZoneLoss, check_zone_name,
 };

@@ -63,6 +63,10 @@ impl Target {
         }
     }
 
+    fn options_for(&self, old_nodes: OldNodes) -> RepairOptions {
+        if old_nodes == OldNodes::Ignore { self.options.clone().no_fence() } else { self.options.clone() }
+    }
+
     fn claim(&self) -> Result<NewDirectory> {
         parse_reachable(&self.address).map_err(Failure::usage)?;
         NewDirectory::create(&self.data_dir)
@@ -109,8 +113,8 @@ pub async fn restore<S: Store>(
 
 /// Creates a cluster from a backup. Its node gets `id`, or a random one.
 ///
-/// It fences the backup's cluster only at its own [expected addresses](crate::NodeBuilder::peers), and only if its node is
-/// one of them.
+/// It calls the backup's members to fence them if it has the address of one, and its own
+/// [expected addresses](crate::NodeBuilder::peers) if its node is one of them.
 ///
 /// # Errors
 ///
@@ -125,7 +129,7 @@ pub async fn restore_with<S: Store>(
     let (cluster, id) = (backup.info().cluster.clone(), id.unwrap_or_else(id_file::generate));
     let new = target.claim()?;
     let (log, state, _) = store.open(new.path(), &Identity::new(&cluster, id), &target.store_options)?;
-    let (address, options) = (target.address.clone(), target.options.clone());
+    let (address, options) = (target.address.clone(), target.options_for(old_nodes));
     let snapshot = backup.snapshot(target.progress.clone())?;
     let ancestor = snapshot.meta.membership.membership.cluster();
     let former_members = Vec::from_iter(snapshot.meta.membership.membership.nodes().values().cloned());
@@ -134,7 +138,10 @@ pub async fn restore_with<S: Store>(
     let cluster_id = restored.map_err(Failure::refused)?;
     if old_nodes != OldNodes::Ignore && !ancestor.is_none() {
         let mut targets = Targets::load(new.path())?;
-        targets.nodes.insert((ancestor, NO_ADDRESS.into()));
+        // The others call this address, but the handshake rejects a call for another id.
+        let replaces_member = former_members.contains(&target.address);
+        let addresses = if replaces_member { former_members.clone() } else { vec![NO_ADDRESS.into()] };
+        targets.nodes.extend(addresses.into_iter().map(|address| (ancestor, address)));
         targets.save_in(new.path())?;
     }
     finish(new, old_nodes, &[ancestor], former_members, NewCluster { cluster, cluster_id, id })
@@ -169,7 +176,7 @@ pub async fn recover<S: Store>(
 
     target.progress.describe("creating the new cluster");
     let (log, state, _) = opened;
-    let (address, options) = (target.address.clone(), target.options.clone());
+    let (address, options) = (target.address.clone(), target.options_for(old_nodes));
     let recovered = recover_cluster_with(*id, address, TokioRuntime, log, state, options).await;
     let cluster_id = recovered.map_err(Failure::refused)?;
 

@@ -11,7 +11,9 @@ use cli_common::new_directory::NewDirectory;
 use cli_common::outcome::{Exit, Failure, Result, write_line};
 use cli_common::progress::Progress;
 use cli_common::stderr;
-use openconsensus::{AppliedState, Groups, LogId, LogTime, TokioRuntime, recover_cluster};
+use openconsensus::{
+    AppliedState, ClusterId, Groups, LogId, LogTime, RepairOptions, TokioRuntime, recover_cluster_with,
+};
 use openconsensus_service::unstable::address::parse_reachable;
 
 use crate::control::DeploymentId;
@@ -69,7 +71,8 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
         survivors.push(survivor);
     }
     let pieces = plan::pieces(&survivors).map_err(Failure::refused)?;
-    if let Some(source) = survivors.iter().find_map(|survivor| survivor.deployment) {
+    let source = survivors.iter().find_map(|survivor| survivor.deployment);
+    if let Some(source) = source {
         stderr::line(format!("the data is that of deployment {source}"));
     }
     pieces.iter().for_each(stderr::line);
@@ -79,7 +82,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
         ));
     }
     let issued = survivors.iter().map(|survivor| survivor.issued).max().unwrap_or(0);
-    let deployment = build(new.path(), &args.address, &pieces, issued).await?;
+    let deployment = build(new.path(), &args.address, &pieces, issued, source).await?;
     drop(survivors);
     scratch.close()?;
     new.finish()?;
@@ -93,7 +96,13 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
 }
 
 /// Creates a host with an empty directory group and one region that holds all pieces. The scheduler splits it later.
-async fn build(dir: &Path, address: &str, pieces: &[Piece<'_>], issued: Timestamp) -> Result<DeploymentId> {
+async fn build(
+    dir: &Path,
+    address: &str,
+    pieces: &[Piece<'_>],
+    issued: Timestamp,
+    source: Option<DeploymentId>,
+) -> Result<DeploymentId> {
     let replicas = data_dir::open_stores(dir, HOST, CACHE_MIB)?;
     let (store, id) = (replicas.store(), replica_id(2, HOST));
     let space = store.write(false, |tables| tables.new_space()).await?;
@@ -121,7 +130,11 @@ async fn build(dir: &Path, address: &str, pieces: &[Piece<'_>], issued: Timestam
     store.write(true, describe).await?;
     let bootstrap = async |group| {
         let (log, machine) = replicas.open(group, id).await?;
-        recover_cluster(id, address.to_owned(), TokioRuntime, log, machine).await.map_err(Failure::fatal)
+        // A deployment's id is that of its directory, without whose timestamps no region serves.
+        let options = RepairOptions::default().fence(ClusterId::new(source.unwrap_or_default().bits()));
+        recover_cluster_with(id, address.to_owned(), TokioRuntime, log, machine, options)
+            .await
+            .map_err(Failure::fatal)
     };
     bootstrap(FIRST_REGION).await?;
     let deployment = DeploymentId::new(bootstrap(DIRECTORY).await?.bits());

@@ -8,7 +8,10 @@ use crate::cli::TlsArgs;
 use clap::Args;
 use cli_common::outcome::{Exit, Failure, Result};
 use cli_common::signals::Signals;
-use openconsensus::{AsyncRuntime, Config, Host, HostOptions, PostcardCodec, TokioRuntime, Tuning};
+use openconsensus::{
+    AsyncRuntime, Config, Fatal, Host, HostOptions, OpenError, PostcardCodec, StartError, TokioRuntime,
+    Tuning,
+};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer, Subject, Tls};
 use openconsensus_service::cli::parse_seconds;
 use openconsensus_service::unstable::address::parse_detour;
@@ -19,7 +22,7 @@ use openconsensus_service::unstable::{lease_promise, open_files};
 use crate::Shard;
 use crate::dashboard::Dashboard;
 use crate::data_dir;
-use crate::directory::{HOSTS_MAX, HostInfo};
+use crate::directory::{DIRECTORY, HOSTS_MAX, HostInfo};
 use crate::grpc::{Grpc, service};
 use crate::limits::RETENTION_MIN;
 use crate::monitor::{Monitor, storage_failure, watch_disk};
@@ -168,6 +171,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
         _ = signals.next() => Ok(Exit::Done),
         failure = supervise(&args, &server, &store) => Err(failure),
         reason = server.rejected_as_duplicate() => Err(Failure::refused(reason)),
+        reason = fenced(&host) => Err(Failure::refused(reason)),
     };
     tracing::info!("stopping");
     match &exit {
@@ -177,6 +181,18 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     host.shutdown().await;
     serving.shutdown().await;
     exit
+}
+
+/// Resolves once the local replica of the directory is fenced.
+async fn fenced(host: &Host<Shard>) -> Fatal {
+    loop {
+        if let Some(directory) = host.get(DIRECTORY)
+            && let fenced @ Fatal::Fenced(_) = directory.stopped().await
+        {
+            return fenced;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Binds the port for clients and peers.
@@ -220,7 +236,16 @@ async fn start_host<L: Logs>(
         replicas.clone(),
         options,
     );
-    Ok((host.await.map_err(Failure::refused)?, network))
+    let host = host.await.map_err(Failure::refused)?;
+    let directory = replicas.store().read()?.replica(DIRECTORY)?.filter(|_| host.get(DIRECTORY).is_none());
+    if let Some(directory) = directory
+        && let Err(OpenError::Start(fenced @ StartError::HistoryConflict(_))) =
+            host.open(DIRECTORY, directory.id).await
+    {
+        host.shutdown().await;
+        return Err(Failure::refused(fenced));
+    }
+    Ok((host, network))
 }
 
 fn raft_config(args: &ServeArgs) -> Config {

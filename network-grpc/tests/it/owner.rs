@@ -63,6 +63,25 @@ async fn bootstrap_names_the_network_that_was_given_the_wrong_id() {
 }
 
 #[tokio::test]
+async fn call_for_another_id_prevents_a_bootstrap() {
+    let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
+    for id in [1, 7] {
+        let network = GrpcNetwork::<Kv, PostcardCodec>::new(config(), id).unwrap();
+        let (log, machine) = (MemLog::new(), MemStateMachine::volatile(&KvDisk::new()));
+        let raft =
+            Raft::start(id, Config::default(), TokioRuntime, network.clone(), log, machine).await.unwrap();
+        let server = GrpcServer::bind("127.0.0.1:0").await.unwrap();
+        raft.skip_start_wait();
+        addresses.push(server.local_addr().to_string());
+        nodes.push((raft.clone(), server.serve(network.service(raft), None)));
+    }
+    nodes[0].0.initialize([(1, addresses[0].clone())].into()).await.unwrap();
+    nodes[0].0.add_learner(2, addresses[1].clone(), None).await.unwrap_err();
+    let error = nodes[1].0.initialize([(7, addresses[1].clone())].into()).await.unwrap_err().to_string();
+    assert!(error.contains("has a member at this address"), "{error}");
+}
+
+#[tokio::test]
 async fn owner_names_the_codec() {
     use openconsensus::{EntryCodec, RaftNetwork};
     let owner = crate::common::Node::start(1).await.network.owner().unwrap();

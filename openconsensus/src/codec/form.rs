@@ -14,7 +14,7 @@ use std::io;
 use bytes::{Buf, Bytes};
 
 use super::EntryCodec;
-use crate::types::{ClusterId, CodecError, Membership, MembershipFields, StoreId, TypeConfig};
+use crate::types::{ClusterId, CodecError, FORMAT_3, Membership, MembershipFields, StoreId, TypeConfig};
 
 /// What each encoding says of a message from a release before 0.2.0.
 pub const OLD_PEER: &str = "the peer runs a release before 0.2.0, whose messages differ: stop all nodes, upgrade them, and start them again";
@@ -217,8 +217,8 @@ pub(crate) trait Field<C, K: ?Sized, M = ()>: Sized {
 
 /// Implements [`Field`] for structs. The order of the fields is the format, and a missing field does not compile.
 macro_rules! structs {
-    ($($type:ty { $($field:ident),+ } $(where K: ?$sized:ident)?)*) => {$(
-        impl<C: TypeConfig, K: EntryCodec<C> $(+ ?$sized)?> Field<C, K> for $type {
+    ($($type:ty { $($field:ident),+ })*) => {$(
+        impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for $type {
             fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
                 $(Field::<C, K, _>::put(&self.$field, out)?;)+
                 Ok(())
@@ -249,13 +249,39 @@ macro_rules! converted {
 
 pub(crate) use {converted, structs};
 
-structs! {
-    // The default methods of `EntryCodec` pass `Self`, which may be unsized.
-    MembershipFields<C> { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones } where K: ?Sized
+// The default methods of `EntryCodec` pass `Self`, which may be unsized.
+impl<C: TypeConfig, K: EntryCodec<C> + ?Sized> Field<C, K> for Membership<C> {
+    fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        let MembershipFields { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ancestors } =
+            MembershipFields::from(self);
+        let marker = if ancestors.is_empty() { cluster } else { FORMAT_3 };
+        [incoming, outgoing, retiring].iter().try_for_each(|ids| Field::<C, K>::put(ids, out))?;
+        Field::<C, K, _>::put(&((nodes, goal), (marker, (stores, zones))), out)?;
+        if marker == FORMAT_3 {
+            Field::<C, K>::put(&cluster, out)?;
+            put_u64(ancestors.len() as u64, out);
+            ancestors.iter().try_for_each(|id| Field::<C, K>::put(id, out))?;
+        }
+        Ok(())
+    }
+
+    fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
+        let take_ids = <BTreeSet<C::NodeId> as Field<C, K>>::take;
+        let (incoming, outgoing, retiring) = (take_ids(bytes)?, take_ids(bytes)?, take_ids(bytes)?);
+        let (nodes, goal) = (Field::<C, K, _>::take(bytes)?, take_ids(bytes)?);
+        let mut cluster: ClusterId = Field::<C, K>::take(bytes)?;
+        let (stores, zones) = (Field::<C, K, _>::take(bytes)?, Field::<C, K, _>::take(bytes)?);
+        let (take_id, mut ancestors) = (<ClusterId as Field<C, K>>::take, Vec::new());
+        if cluster == FORMAT_3 {
+            cluster = take_id(bytes)?;
+            ancestors = (0..take_u64(bytes)?).map(|_| take_id(bytes)).collect::<Result<_, _>>()?;
+        }
+        Ok(MembershipFields { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ancestors }
+            .into())
+    }
 }
 
 converted! {
-    Membership<C> as MembershipFields<C>: |membership| membership.into(), Self::from;
     ClusterId as u128: |id| id.bits(), Self::new;
     StoreId as u128: |id| id.bits(), Self::new;
 }

@@ -341,6 +341,10 @@ impl<C: TypeConfig> Replica<C> {
         self.is_quiesced
     }
 
+    pub(crate) fn fences(&self, cluster: crate::types::ClusterId) -> bool {
+        self.engine.membership().ancestors().contains(&cluster)
+    }
+
     /// Publishes the metrics and frees the buffers of a replica that has been idle for a while.
     pub(crate) fn settle(&mut self, round: &mut Round<C>) {
         if self.publisher.is_stale && self.publisher.interest == Interest::None {
@@ -365,7 +369,7 @@ impl<C: TypeConfig> Replica<C> {
     pub(crate) fn stop(mut self, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
         // The engine panics for a conflict.
         let conflict = self.engine.conflict().filter(|_| was_interrupted);
-        self.shared.stop(conflict.map_or(reason, |details| Fatal::HistoryConflict(details.to_owned())));
+        self.shared.stop(conflict.cloned().unwrap_or(reason));
         if !was_interrupted {
             // A panic here is ignored, because the node keeps its first reason for stopping.
             drop(guarded(|| {

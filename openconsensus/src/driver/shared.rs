@@ -224,7 +224,8 @@ impl<C: TypeConfig> Shared<C> {
                 Fatal::LogStorage(_)
                 | Fatal::StateMachine(_)
                 | Fatal::Panicked(_)
-                | Fatal::HistoryConflict(_) => {
+                | Fatal::HistoryConflict(_)
+                | Fatal::Fenced(_) => {
                     tracing::error!(name: "raft.fatal", node = %self.id, %reason, "node stopped after a fatal error");
                 }
             }

@@ -160,7 +160,9 @@ async fn start<C: TypeConfig>(
     // In this order, a pause cannot put the estimate of log time ahead.
     let (wall, now) = (runtime.wall_clock(), runtime.now());
     let stored = log_state(&recovered);
-    let mut engine = Engine::new(config.clone(), recovered, now).map_err(corruption)?;
+    let refusal =
+        if stored.hard_state.superseded_by.is_none() { corruption } else { StartError::HistoryConflict };
+    let mut engine = Engine::new(config.clone(), recovered, now).map_err(refusal)?;
     let start_wait = context.is_none().then(|| config.start_wait(network.reconnect_delay()));
     begin_start_wait(id, &mut engine, now, start_wait);
     engine.restore_log_sizes(&sizes);

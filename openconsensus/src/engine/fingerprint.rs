@@ -235,6 +235,7 @@ impl<C: TypeConfig<Command: Hash, Node: Hash>> Fingerprinted<C> for Body<C> {
             Self::LogTime { .. } | Self::TimestampRequest => {}
             // Only the driver times stores.
             Self::RemovalQuery | Self::Deleted | Self::Speed(_) | Self::Unknown => {}
+            Self::Superseded { successor } => to.value(successor),
             Self::WriteRejected { number, rejection } => to.value((number, rejection)),
             Self::TransferBegun { target } => to.node(target),
             Self::TrialInvitation { is_to_lead: flag }

@@ -11,6 +11,7 @@ mod divergence;
 mod driver_messages;
 pub(super) mod election;
 mod failure;
+mod fence;
 mod forward;
 mod invariants;
 pub(super) mod leader;
@@ -35,7 +36,7 @@ pub(crate) use replication::credit::CatchUpBytes;
 use std::time::{Duration, Instant};
 
 use crate::config::{RECONNECT_DELAY, ValidConfig};
-use crate::error::LeaderHint;
+use crate::error::{Fatal, LeaderHint};
 use crate::message::{Body, Message, VoteKind};
 use crate::monitoring::metrics::{Counters, RejectedSender};
 use crate::types::{ClusterId, HardState, Index, LogId, Membership, StoreId, Term, TypeConfig};
@@ -85,8 +86,10 @@ pub struct Engine<C: TypeConfig> {
     promise_ms: u64,
     /// See [`HardState::contradicted_at`].
     contradicted_at: Option<LogId>,
-    /// The details of a conflict of histories, for which the node stops once its hard state is durable.
-    conflict: Option<Box<str>>,
+    /// See [`HardState::superseded_by`].
+    superseded_by: ClusterId,
+    /// The conflict of histories for which the node stops once its hard state is durable.
+    conflict: Option<Box<Fatal>>,
     /// See [`HardState::diverged_at`].
     diverged_at: Option<Index>,
     role: Role<C>,
@@ -170,7 +173,7 @@ pub struct Engine<C: TypeConfig> {
 }
 
 fingerprint! { Engine<C> {
-    value: store, term, claimed_by, promise_ms, contradicted_at, conflict, diverged_at, disputed_at,
+    value: store, term, claimed_by, promise_ms, contradicted_at, superseded_by, diverged_at, disputed_at,
         last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     deadline: pause_yields_at;
@@ -179,10 +182,11 @@ fingerprint! { Engine<C> {
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
+    // A conflict also changes the hard state.
     // The stall timeout only delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, waiting_bootstraps,
-        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader, rejected_call_at
+        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader, rejected_call_at, conflict
 } }
 
 /// Why the driver should queue writes for now.
@@ -244,17 +248,9 @@ impl<C: TypeConfig> Engine<C> {
     /// # Errors
     ///
     /// `recovered` is inconsistent, so that the node has lost durable state and must not vote. Or its log is empty, and it has no store id.
+    /// Or the node is [fenced](HardState::superseded_by).
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
-        let first_hard_state = recovered.first_hard_state();
-        recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
-        let log = Log::recover(&recovered)?;
-        // A log without an id was begun by a release that allowed that, and its memberships record none.
-        if recovered.hard_state.store.is_none() && recovered.last == LogId::ZERO {
-            return Err(
-                "the hard state has no store id: draw a random one, and store it before the first start"
-                    .into(),
-            );
-        }
+        let (log, is_split_off) = Self::validate(&config, &mut recovered)?;
         let (policy, mut rng) = (Policy::new(now, &log), Rng::new(recovered.seed));
         // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
@@ -268,6 +264,7 @@ impl<C: TypeConfig> Engine<C> {
             claimed_by: recovered.hard_state.cluster,
             promise_ms: recovered.hard_state.promise_ms,
             contradicted_at: recovered.hard_state.contradicted_at,
+            superseded_by: ClusterId::NONE,
             conflict: None,
             diverged_at: recovered.hard_state.diverged_at,
             role: Role::Follower(None),
@@ -317,8 +314,25 @@ impl<C: TypeConfig> Engine<C> {
             always_forwards: false,
             failed: false,
         };
-        engine.begin(now, first_hard_state.is_some());
+        engine.begin(now, is_split_off);
         Ok(engine)
+    }
+
+    /// Returns the log, and whether this is the first start in a split-off group, whose hard state it fills in.
+    fn validate(config: &ValidConfig, recovered: &mut Recovered<C>) -> Result<(Log<C>, bool), String> {
+        let first_hard_state = recovered.first_hard_state();
+        recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
+        let log = Log::recover(recovered)?;
+        fence::check(config, recovered.hard_state.superseded_by, log.membership())?;
+        // A log without an id was begun by a release that allowed that, and its memberships record none.
+        let needs_id = recovered.last == LogId::ZERO && !config.unstable.allows_missing_store_id;
+        if needs_id && recovered.hard_state.store.is_none() {
+            return Err(
+                "the hard state has no store id: draw a random one, and store it before the first start"
+                    .into(),
+            );
+        }
+        Ok((log, first_hard_state.is_some()))
     }
 
     /// Sets the timers of a node that has just started, and sends its first messages.
@@ -458,7 +472,7 @@ impl<C: TypeConfig> Engine<C> {
             diverged_at,
             clock_offset_ms,
             clock_epoch,
-            superseded_by: ClusterId::NONE,
+            superseded_by: self.superseded_by,
             disputed_at: self.disputed_at,
         }
     }

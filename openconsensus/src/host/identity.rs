@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::message::Message;
 use crate::message::host::HostMessage;
+use crate::message::{Body, Message};
 use crate::sync::lock;
 use crate::types::{DeploymentId, HostIdentity, StoreId, TypeConfig};
 
@@ -80,8 +80,17 @@ impl<C: TypeConfig> Host<C> {
         drop(monitor);
         if is_rejected {
             // A host whose deployment id was corrected may send no heartbeat until it has joined a group.
-            messages.retain(|message| message.body.deployment() == Some(local));
+            messages
+                .retain(|message| message.body.deployment() == Some(local) || self.concerns_fence(message));
         }
         self.inner.on_silent_hosts(silent);
+    }
+
+    /// A recovery may have created a new deployment, whose groups still fence those of the old one.
+    fn concerns_fence(&self, Message { recipient, body, .. }: &Message<C>) -> bool {
+        let fences = |raft: crate::Raft<C>| {
+            raft.metrics().latest().membership.membership.ancestors().contains(&recipient.cluster)
+        };
+        matches!(body, Body::Superseded { .. }) || self.get(recipient.group).is_some_and(fences)
     }
 }

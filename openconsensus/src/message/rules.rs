@@ -105,6 +105,7 @@ impl<C: TypeConfig> Body<C> {
             Self::IdentityResponse { .. }
             | Self::TrialResponse { .. }
             | Self::Deleted
+            | Self::Superseded { .. }
             | Self::Host(_)
             | Self::Unknown => PASSIVE_IN_ANY_TERM,
             // A request is small, but the appends that follow it must not overtake it.
@@ -154,6 +155,10 @@ impl<C: TypeConfig> Message<C> {
                 "its application data exceeds 256 bytes",
             ),
             Body::Host(message) => message.check(),
+            Body::Superseded { successor } => require(
+                !successor.is_none() && *successor != self.recipient.cluster,
+                "it names no other cluster",
+            ),
             Body::VoteResponse { .. }
             | Body::AppendResponse { result: AppendResult::StaleTerm }
             | Body::HeartbeatResponse { .. }

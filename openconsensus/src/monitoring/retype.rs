@@ -19,9 +19,10 @@ pub trait Retype<C: TypeConfig> {
 
 impl<C: TypeConfig> Membership<C> {
     fn retype<D: TypeConfig<NodeId = C::NodeId, Node = C::Node>>(&self) -> Membership<D> {
-        let MembershipFields { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones } =
+        let MembershipFields { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ancestors } =
             MembershipFields::<C>::from(self);
-        MembershipFields::<D> { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones }.into()
+        MembershipFields::<D> { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ancestors }
+            .into()
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::RepairError;
 use crate::message::rules::TERM_LEAP_MAX;
-use crate::types::{HardState, Term, TypeConfig};
+use crate::types::{ClusterId, HardState, Membership, Term, TypeConfig};
 
 /// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time of the year 2097.
 const FIRST_TERM_MAX: Term = TERM_LEAP_MAX - (1 << 28);
@@ -17,6 +17,8 @@ const FIRST_TERM_MAX: Term = TERM_LEAP_MAX - (1 << 28);
 #[non_exhaustive]
 pub struct RepairOptions {
     after_term: Term,
+    is_rehearsal: bool,
+    replaced: Option<ClusterId>,
 }
 
 impl RepairOptions {
@@ -26,6 +28,26 @@ impl RepairOptions {
     pub fn after_term(mut self, term: Term) -> Self {
         self.after_term = term;
         self
+    }
+
+    /// Creates a cluster that does not [fence](crate::guide::failures#fencing) the old one, nor yield to it: for a rehearsal or a clone.
+    #[must_use]
+    pub fn no_fence(mut self) -> Self {
+        self.is_rehearsal = true;
+        self
+    }
+
+    /// Fences `cluster` too, which the stores do not name because the application has filled them itself.
+    #[must_use]
+    pub fn fence(mut self, cluster: ClusterId) -> Self {
+        self.replaced = Some(cluster);
+        self
+    }
+
+    /// The ancestors of the cluster `new`, from stores with the membership `old`. A runtime with a fixed seed repeats ids.
+    pub(crate) fn ancestors<C: TypeConfig>(&self, new: ClusterId, old: &Membership<C>) -> Vec<ClusterId> {
+        let all = old.ancestors().iter().copied().chain([old.cluster()]).chain(self.replaced);
+        all.filter(|id| !id.is_none() && *id != new && !self.is_rehearsal).collect()
     }
 }
 

@@ -36,7 +36,7 @@ pub struct HardState<C: TypeConfig> {
     pub clock_offset_ms: i64,
     /// The term in which log time last lost time, or 0. `clock_offset_ms` holds only until the next loss.
     pub clock_epoch: Term,
-    /// The restored or recovered cluster that has taken the place of this node's, or [`ClusterId::NONE`].
+    /// The cluster that has [fenced](crate::Fatal::Fenced) this node, or [`ClusterId::NONE`].
     pub superseded_by: ClusterId,
     /// The index at which a comparison found that the replicas differ, and that none has a majority.
     pub disputed_at: Option<Index>,

@@ -15,6 +15,7 @@ use super::ids::LogId;
 use super::prefetch::{Depth, prefetch};
 use super::type_config::TypeConfig;
 
+pub(crate) use fields::FORMAT_3;
 pub use fields::MembershipFields;
 use zones::Zones;
 pub use zones::{ZoneLoss, check_zone_name};
@@ -24,7 +25,7 @@ pub use zones::{ZoneLoss, check_zone_name};
 /// During joint consensus it has incoming and outgoing voters, and every decision needs a majority of each (Raft paper,
 /// section 6; thesis 4.3).
 ///
-/// It also holds the cluster id, store ids and zones, which no constructor takes. Store and send it whole, in its
+/// It also holds the zones, and the ids of the cluster, its ancestors and the stores, which no constructor takes. Store and send it whole, in its
 /// [`ByteForm`](crate::ByteForm) or with serde.
 ///
 /// Pointer-sized and cheap to clone.
@@ -51,6 +52,8 @@ struct Parts<C: TypeConfig> {
     cluster: ClusterId,
     /// `None` unless a member has ever had a zone. The log may then still hold entries in membership format 2.
     zones: Option<Box<Zones<C::NodeId>>>,
+    /// The clusters that this one has replaced, by a restore or recovery.
+    ancestors: Vec<ClusterId>,
     /// `incoming` as a list. Every write consults this and `members`, and short lists are faster than trees.
     voters: Box<[C::NodeId]>,
     /// The keys of `nodes`, with their stores.
@@ -68,6 +71,7 @@ impl<C: TypeConfig> Default for Parts<C> {
             cluster: ClusterId::NONE,
             stores: BTreeMap::new(),
             zones: None,
+            ancestors: Vec::new(),
             voters: Box::default(),
             members: Box::default(),
         }
@@ -218,6 +222,10 @@ impl<C: TypeConfig> Membership<C> {
         parts.into()
     }
 
+    pub(crate) fn with_ancestors(self, ancestors: Vec<ClusterId>) -> Self {
+        Parts { ancestors, ..Arc::unwrap_or_clone(self.parts) }.into()
+    }
+
     /// Forgets those of `ids` that are no members.
     pub(crate) fn without_former(self, ids: &[C::NodeId]) -> Self {
         let mut parts = Arc::unwrap_or_clone(self.parts);
@@ -239,6 +247,11 @@ impl<C: TypeConfig> Membership<C> {
     /// The cluster's id; [`ClusterId::NONE`] in the empty membership.
     pub fn cluster(&self) -> ClusterId {
         self.parts.cluster
+    }
+
+    /// The clusters that this one was restored or recovered from, and [fences](crate::guide::failures#fencing).
+    pub fn ancestors(&self) -> &[ClusterId] {
+        &self.parts.ancestors
     }
 
     /// The store of a member or of a [recent former member](crate::guide::membership#former-members); the latest one, if its id has returned.

@@ -13,7 +13,7 @@ use openconsensus_store_common::reserve::Reserve;
 
 use super::pin::HeldRuntime;
 use super::plan::{FIRST_START, Plan};
-use super::{id_file, retired, witness};
+use super::{fencing, id_file, retired, witness};
 use crate::Store;
 use crate::process::outcome::{Failure, Result};
 use crate::store::{Identity, StoreOptions};
@@ -39,7 +39,10 @@ impl<S: Store> Stores<S> {
         plan: &Plan,
         network: GrpcNetwork<S::Types, S::Codec>,
     ) -> Result<Raft<S::Types>> {
-        let config = plan.raft_config();
+        let (mut config, has) = (plan.raft_config(), |name: &str| plan.data_dir.join(name).exists());
+        // The operator lifts a fence by deleting a file.
+        config.unstable.ignores_stored_fence = !has(fencing::MARKER);
+        config.unstable.replaces_live_ancestor = has(fencing::TARGETS) && !has(fencing::check_file::NAME);
         let runtime = HeldRuntime::new(plan);
         let started = match self {
             Self::Full(log, state) => Raft::start(id, config, runtime.clone(), network, log, state).await,

@@ -84,6 +84,7 @@ impl Cluster {
                 configure(builder.initial_members((1..).zip(addresses.clone()))).start().await.unwrap(),
             );
         }
+        nodes[0].raft().skip_start_wait();
         for node in &nodes {
             let wait = node.raft().wait(TIMEOUT);
             let all_vote = wait.membership("all nodes to vote", |members| {

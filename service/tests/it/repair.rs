@@ -62,6 +62,7 @@ async fn start_and_write(dirs: &[PathBuf], addresses: &[String]) -> (Vec<Node<Co
         let builder = builder(dir, address).id(id).initial_members((1..).zip(addresses.to_vec()));
         nodes.push(builder.start().await.unwrap());
     }
+    nodes[0].raft().skip_start_wait();
     let session = nodes[0].raft().new_session();
     assert_eq!((write(&nodes, session, 1, 5).await, write(&nodes, session, 2, 2).await), (5, 7));
     (nodes, session)

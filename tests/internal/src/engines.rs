@@ -31,7 +31,7 @@ pub use disk::Disk;
 pub use durable::Durable;
 pub use host::Host;
 pub use network::{Letter, What, is_advisory};
-pub use node::Image;
+pub use node::{Image, without_store_ids};
 pub use oracle::Oracle;
 pub use priorities::Priorities;
 

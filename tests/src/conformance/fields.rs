@@ -186,6 +186,7 @@ structs! {
         cluster: "nodes reject each other, and no leader is elected after a restart",
         stores: "no leader is elected after a restart, or a wiped node or a witness passes for a full replica",
         zones: "a write is acknowledged in too few zones, and is lost with them",
+        ancestors: "an old quorum serves beside the cluster that was restored from it",
     }
     MembershipAt<C> where C: TypeConfig { log_id: OLD_MEMBERSHIP, membership }
     Entry<C> where C: TypeConfig {
@@ -282,6 +283,7 @@ enums! {
         Deleted {}: REMOVAL,
         LogTime { epoch, time }: LEASES,
         TimestampRequest {}: "a query on a follower sees no lease expire",
+        Superseded { successor }: "an old quorum serves beside the cluster that was restored from it",
         Host { 0 }: "a host misses the failure of another, or suspects a healthy one",
         Quiesce { 0 }: "groups do not quiesce, or stay quiesced after their leader has failed",
         Compare { 0 }: "a replica comparison fails, or reaches the wrong verdict",

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use crate::{LEASE, TIMEOUT, acquire, parse, run, try_run};
 
 /// The nodes share one busy machine. Frequent snapshots make a new node catch up from one.
-const SETTINGS: [&str; 5] = [
+const SETTINGS: [&str; 6] = [
+    "--bootstrap-at-once",
     "--election-timeout-ms=400",
     "--disk-reserve-bytes=0",
     "--log-segment-bytes=65536",

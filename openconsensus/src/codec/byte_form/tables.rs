@@ -190,6 +190,7 @@ bodies! {
     40 Deleted,
     41 LogTime { epoch, time },
     42 TimestampRequest,
+    43 Superseded { successor },
 }
 
 enums! {
@@ -240,7 +241,7 @@ enums! {
         3 Founding { id },
         4 IdUsed { id },
     }
-    Fatal { 0 Stopped, 1 LogStorage(error), 2 StateMachine(error), 3 Panicked(text), 4 HistoryConflict(details) }
+    Fatal { 0 Stopped, 1 LogStorage(error), 2 StateMachine(error), 3 Panicked(text), 4 HistoryConflict(details), 5 Fenced(by) }
     TransferStatus<C> { 0 Begun { target }, 1 Leads { leader }, 2 Refused(reason) }
     TransferRejection<C> {
         0 InProgress { target },

@@ -65,7 +65,7 @@ pub(super) fn read_back_node<C: TypeConfig>(
 
 fn check<C: TypeConfig>(round_trip: RoundTrip<C>, original: &Membership<C>) -> Result<(), CodecError> {
     let read = MembershipFields::from(&round_trip(original)?.1);
-    let MembershipFields { incoming, outgoing, retiring, goal, nodes, cluster, stores, zones } =
+    let MembershipFields { incoming, outgoing, retiring, goal, nodes, cluster, stores, zones, ancestors } =
         original.into();
     let mut keeps_nodes = nodes.keys().eq(read.nodes.keys());
     for ((id, node), read) in nodes.iter().zip(read.nodes.values()) {
@@ -83,6 +83,7 @@ fn check<C: TypeConfig>(round_trip: RoundTrip<C>, original: &Membership<C>) -> R
         ("the cluster id", cluster == read.cluster),
         ("the store ids", stores == read.stores),
         ("the zones", zones == read.zones),
+        ("the ancestors", ancestors == read.ancestors),
     ];
     let lost: Vec<_> = fields.iter().filter(|(_, is_kept)| !is_kept).map(|(field, _)| *field).collect();
     if lost.is_empty() { Ok(()) } else { Err(CodecError(format!("it loses {}", lost.join(" and ")))) }

@@ -60,5 +60,6 @@ where
     }
     build_snapshot_of(last, &mut state_machine).await?;
     save_term(last.term, &runtime, &mut state, &mut log).await?;
-    bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
+    bootstrap_new_cluster(id, node, runtime, (term_min, RepairOptions::default()), state, log, state_machine)
+        .await
 }

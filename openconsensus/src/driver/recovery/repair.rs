@@ -58,8 +58,7 @@ pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
 /// empty one to recover only the state, as a last resort. A survivor that has
 /// [diverged](crate::guide::failures#when-replicas-differ) keeps that verdict.
 ///
-/// The new cluster rejects the old nodes and may reuse their ids. Keep them down: an old quorum would still serve
-/// clients.
+/// The new cluster may reuse the old nodes' ids, and [fences](crate::guide::failures#fencing) those that call it.
 ///
 /// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::reads#fencing-tokens) keep growing.
 ///
@@ -111,7 +110,7 @@ where
     if cover_state(&runtime, &mut state, &mut log, &mut state_machine).await? == LogId::ZERO {
         return Err(RepairError::Empty);
     }
-    bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
+    bootstrap_new_cluster(id, node, runtime, (term_min, options), state, log, state_machine).await
 }
 
 /// Creates a cluster from a backup taken with [`Raft::open_snapshot`](crate::Raft::open_snapshot). `nodes` lists all nodes that the
@@ -123,7 +122,7 @@ where
 ///
 /// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::reads#fencing-tokens) keep growing.
 ///
-/// The original cluster is unaffected: the two reject each other's messages.
+/// The new cluster [fences](crate::guide::failures#fencing) the nodes of the original one that call it.
 ///
 /// # Errors
 ///
@@ -185,7 +184,27 @@ where
     }
     save_term(backup.meta.last.term, &runtime, &mut state, &mut log).await?;
     state_machine.install_snapshot(backup).await.map_err(state_machine_error("restoring the backup"))?;
-    bootstrap_new_cluster(id, node, runtime, term_min, state, log, state_machine).await
+    bootstrap_new_cluster(id, node, runtime, (term_min, options), state, log, state_machine).await
+}
+
+/// Declares that the history of the stopped node `id` is to serve. A [fenced](crate::guide::failures#fencing) node starts again. A node that
+/// was just restored or recovered stops the old cluster even if that has a leader, whose later writes are then lost. Reopen the log afterwards.
+///
+/// # Errors
+///
+/// [`RepairError::Stores`] if the log fails.
+pub async fn lift_fence<C: TypeConfig>(
+    id: C::NodeId,
+    log: &mut impl RaftLogStorage<C>,
+) -> Result<(), RepairError> {
+    let LogState { hard_state, last, .. } = load(log).await?;
+    // A vote ends the first wait. A node may always give its vote to itself.
+    let voted_for = hard_state.voted_for.or(Some(id));
+    let lifted = HardState { superseded_by: ClusterId::NONE, voted_for, ..hard_state };
+    if last != LogId::ZERO && lifted != hard_state {
+        log.save_hard_state(lifted).await.map_err(log_error("lifting the fence"))?;
+    }
+    Ok(())
 }
 
 /// The address of node `id`, if it is the one of `nodes` that restores.
@@ -219,7 +238,8 @@ pub(super) fn check_codec<C: TypeConfig>(
     log: &impl RaftLogStorage<C>,
 ) -> Result<(), StartError> {
     let (nodes, stores) = ([(id, node.clone())], [(id, StoreId::new(u128::MAX))]);
-    let membership = Membership::founded(ClusterId::new(u128::MAX), id, inserted(nodes), inserted(stores));
+    let membership = Membership::founded(ClusterId::new(u128::MAX), id, inserted(nodes), inserted(stores))
+        .with_ancestors(vec![ClusterId::new(u128::MAX)]);
     MembershipGuard::new(&log.command_guard()).check(&membership).map_err(StartError::Incompatible)
 }
 
@@ -287,7 +307,7 @@ pub(super) async fn bootstrap_new_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
     runtime: R,
-    term_min: Term,
+    (term_min, options): (Term, RepairOptions),
     state: LogState<C>,
     mut log: L,
     mut state_machine: S,
@@ -313,7 +333,9 @@ where
     log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
     let cluster = ClusterId::generate(runtime.random_bits());
     let stores = inserted([(id, store)]);
-    let membership = Membership::founded(cluster, id, inserted([(id, node)]), stores);
+    let old = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
+    let membership = Membership::founded(cluster, id, inserted([(id, node)]), stores)
+        .with_ancestors(options.ancestors(cluster, old));
     let log_id = LogId { term, index: recovered.last.index + 1 };
     let entry = Entry { log_id, time: recovered.time, payload: Payload::Membership(membership) };
     let appended = log.append(vec![entry].into(), commit).await;

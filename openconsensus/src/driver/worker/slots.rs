@@ -123,7 +123,11 @@ impl<C: TypeConfig> Slots<C> {
     pub(super) fn route(&mut self, message: Message<C>, missed: impl FnOnce(GroupId)) {
         let Some(route) = message.route else { return };
         let found = self.groups.get(&message.recipient.group);
-        let Some(&(_, index)) = found.filter(|(id, _)| *id == route.to) else {
+        // A restored node may have another id than the member that its ancestor calls on this host.
+        let fences = |index: usize| {
+            self.slots[index].replica.as_ref().is_some_and(|it| it.fences(message.recipient.cluster))
+        };
+        let Some(&(_, index)) = found.filter(|(id, index)| *id == route.to || fences(*index)) else {
             if message.body.is_from_leader_or_candidate() {
                 missed(message.recipient.group);
             }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use crate::engine::Engine;
 use crate::engine::protocol::membership::join::identity_request;
-use crate::error::history_conflict;
+use crate::error::{Fatal, history_conflict};
 use crate::message::{AppendResult, Body, Message, Quiesce};
 use crate::types::{LogId, Term, TypeConfig};
 
@@ -80,12 +80,17 @@ impl<C: TypeConfig> Engine<C> {
         self.stop_for_conflict(now, missed, history_conflict(missed));
     }
 
-    /// Stops once the hard state is durable. It has the commit index, so that a restarted node cannot let a leader overwrite those entries.
     #[cold]
     pub(super) fn stop_for_conflict(&mut self, now: Instant, named: LogId, details: String) {
+        self.contradicted_at = Some(named);
+        self.stop_when_saved(now, Fatal::HistoryConflict(details));
+    }
+
+    /// Stops once the hard state is durable. It has the commit index, so that a restarted node cannot let a leader overwrite those entries.
+    pub(super) fn stop_when_saved(&mut self, now: Instant, reason: Fatal) {
         self.mark_dirty();
         self.step_down(now);
-        (self.contradicted_at, self.conflict) = (Some(named), Some(details.into()));
+        self.conflict = Some(Box::new(reason));
         self.writes.stage_hard_state();
     }
 
@@ -99,8 +104,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The details of the conflict of histories for which this node stops.
-    pub(crate) fn conflict(&self) -> Option<&str> {
+    /// The conflict of histories for which this node stops.
+    pub(crate) fn conflict(&self) -> Option<&Fatal> {
         self.conflict.as_deref()
     }
 

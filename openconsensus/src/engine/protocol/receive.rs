@@ -28,6 +28,10 @@ impl<C: TypeConfig> Engine<C> {
             Body::IdentityResponse { request_id, ref who, .. } => {
                 return self.on_identity_response(now, from, request_id, **who, message.recipient);
             }
+            Body::Superseded { successor } => return self.on_superseded(now, message.recipient, successor),
+            _ if self.log.membership().ancestors().contains(&message.recipient.cluster) => {
+                return self.on_call_of_ancestor(now, from, &message);
+            }
             _ if !self.accepts(now, message.recipient, rules.is_from_leader_or_candidate) => {
                 return self.reject_misaddressed(now, from, &message);
             }
@@ -196,6 +200,7 @@ impl<C: TypeConfig> Engine<C> {
             Body::Compare(_) | Body::Deleted | Body::Host(_) | Body::Unknown => {}
             // These have been handled.
             Body::IdentityRequest { .. } | Body::IdentityResponse { .. } | Body::Quiesce(_) => {}
+            Body::Superseded { .. } => {}
             Body::Append { .. } | Body::AppendResponse { .. } | Body::Commit { .. } => {}
             Body::Heartbeat { .. } | Body::HeartbeatResponse { .. } => {}
             Body::ReadRequest { .. } | Body::ReadResponse { .. } => {}

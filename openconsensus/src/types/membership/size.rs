@@ -26,7 +26,7 @@ impl<C: TypeConfig> Membership<C> {
         };
         let members: usize = parts.nodes.iter().map(member_bytes).sum();
         let former = parts.stores.len() - parts.members.iter().filter(|(_, store)| store.is_some()).count();
-        (members + former * (id_bytes + STORE_BYTES)) as u64
+        (members + former * (id_bytes + STORE_BYTES) + parts.ancestors.len() * STORE_BYTES) as u64
     }
 }
 

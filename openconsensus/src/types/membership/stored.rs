@@ -3,6 +3,7 @@
 //! Format 1 has seven fields, and is written until a member gets a zone. Format 2 has [`FORMAT_2`] in place of the cluster id, and an
 //! eighth field. A positional format such as postcard learns from that marker whether the field follows. A reader of format 1 that ignored
 //! the field would find itself in another cluster, instead of leading without the rule for zones.
+//! Format 3 is that of a cluster with ancestors. It has [`FORMAT_3`] there, the eighth field even without zones, and a ninth.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,10 +14,11 @@ use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ClusterId, Membership, Parts, StoreId, TypeConfig, Zones};
+use super::{ClusterId, FORMAT_3, Membership, Parts, StoreId, TypeConfig, Zones};
 
 const NAME: &str = "Parts";
-const FIELDS: &[&str] = &["incoming", "outgoing", "retiring", "nodes", "goal", "cluster", "stores", "zones"];
+const FIELDS: &[&str] =
+    &["incoming", "outgoing", "retiring", "nodes", "goal", "cluster", "stores", "zones", "lineage"];
 
 /// Not a small number, which tests and tools use as cluster ids.
 const FORMAT_2: ClusterId = ClusterId::new(u128::from_be_bytes(*b"membership/2\0\0\0\0"));
@@ -33,6 +35,14 @@ struct Stored<I, N> {
     stores: BTreeMap<I, StoreId>,
     #[serde(default)]
     zones: Option<StoredZones<BTreeMap<I, String>>>,
+    #[serde(default)]
+    lineage: Option<Lineage>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Lineage {
+    cluster: ClusterId,
+    ancestors: Vec<ClusterId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,21 +67,35 @@ where
             cluster,
             stores,
             zones,
+            ancestors,
             voters: _,
             members: _,
         } = &*self.parts;
-        let mut fields = serializer.serialize_struct(NAME, FIELDS.len() - usize::from(zones.is_none()))?;
+        let (marker, count) = match (ancestors.is_empty(), zones) {
+            (true, None) => (cluster, 7),
+            (true, Some(_)) => (&FORMAT_2, 8),
+            (false, _) => (&FORMAT_3, 9),
+        };
+        let mut fields = serializer.serialize_struct(NAME, count)?;
         fields.serialize_field("incoming", incoming)?;
         fields.serialize_field("outgoing", outgoing)?;
         fields.serialize_field("retiring", retiring)?;
         fields.serialize_field("nodes", nodes)?;
         fields.serialize_field("goal", goal)?;
-        fields.serialize_field("cluster", if zones.is_some() { &FORMAT_2 } else { cluster })?;
+        fields.serialize_field("cluster", marker)?;
         fields.serialize_field("stores", stores)?;
-        if let Some(Zones { members, commit }) = zones.as_deref() {
+        if 7 < count {
+            let zones = zones.as_deref().map(|it| StoredZones {
+                cluster: *cluster,
+                members: &it.members,
+                commit: it.commit,
+            });
+            fields.serialize_field("zones", &zones)?;
+        }
+        if 8 < count {
             fields.serialize_field(
-                "zones",
-                &Some(StoredZones { cluster: *cluster, members, commit: *commit }),
+                "lineage",
+                &Some(Lineage { cluster: *cluster, ancestors: ancestors.clone() }),
             )?;
         }
         fields.end()
@@ -84,8 +108,11 @@ where
     C::Node: Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Stored { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones } =
+        let Stored { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, lineage } =
             deserializer.deserialize_struct(NAME, FIELDS, StoredVisitor(PhantomData))?;
+        if cluster == FORMAT_3 && lineage.is_none() {
+            return Err(Error::missing_field("lineage"));
+        }
         let (cluster, zones) = match zones {
             Some(StoredZones { cluster, members, commit }) => {
                 (cluster, Some(Box::new(Zones { members, commit })))
@@ -93,8 +120,20 @@ where
             None if cluster == FORMAT_2 => return Err(Error::custom(super::super::codec_error::LOST_ZONES)),
             None => (cluster, None),
         };
-        Ok(Parts { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, ..Parts::default() }
-            .into())
+        let Lineage { cluster, ancestors } = lineage.unwrap_or(Lineage { cluster, ancestors: Vec::new() });
+        Ok(Parts {
+            incoming,
+            outgoing,
+            retiring,
+            nodes,
+            goal,
+            cluster,
+            stores,
+            zones,
+            ancestors,
+            ..Parts::default()
+        }
+        .into())
     }
 }
 
@@ -115,8 +154,9 @@ impl<'de, I: Ord + Deserialize<'de>, N: Deserialize<'de>> Visitor<'de> for Store
         let seq = &mut seq;
         let (incoming, outgoing, retiring, nodes) = (next(seq)?, next(seq)?, next(seq)?, next(seq)?);
         let (goal, cluster, stores) = (next(seq)?, next::<ClusterId, _>(seq)?, next(seq)?);
-        let zones = if cluster == FORMAT_2 { next(seq)? } else { None };
-        Ok(Stored { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones })
+        let zones = if [FORMAT_2, FORMAT_3].contains(&cluster) { next(seq)? } else { None };
+        let lineage = if cluster == FORMAT_3 { next(seq)? } else { None };
+        Ok(Stored { incoming, outgoing, retiring, nodes, goal, cluster, stores, zones, lineage })
     }
 }
 

@@ -4,10 +4,12 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use futures::future::join_all;
+use openconsensus::Fatal;
 use openconsensus_network_grpc::cluster::format_id;
 
 use super::Discovery;
 use super::proto::ConflictRequest;
+use crate::node::fencing;
 use crate::process::atomic_file::AtomicFile;
 use crate::process::outcome::{Failure, Result};
 
@@ -18,6 +20,11 @@ impl Discovery {
     /// If the node has stopped for a conflict, records and reports that, and returns the error to exit with.
     pub(in crate::node) async fn record_conflict(&self) -> Option<Failure> {
         let (metrics, marker) = (self.raft.latest_metrics(), self.data_dir.join(MARKER));
+        if let Some(Fatal::Fenced(by)) = metrics.fatal
+            && !metrics.membership.membership.ancestors().contains(&by)
+        {
+            return Some(fencing::mark_fenced(&self.data_dir, &format_id(by)));
+        }
         let details = metrics.fatal.as_ref()?.history_conflict()?;
         let write = |mut file: AtomicFile| writeln!(file, "{details}").and_then(|()| file.commit());
         if let Err(error) = AtomicFile::create(&marker).and_then(write) {

@@ -1,12 +1,13 @@
-//! Membership format 2, which has zones, and the record of a witness.
+//! Membership format 2, which has zones, format 3, which has ancestors, and the record of a witness.
 
 use std::fs;
 use std::io::ErrorKind;
 
 use futures::stream;
+use openconsensus::unstable::MembershipFields;
 use openconsensus::{
-    EntryCodec, LogId, LogTime, Membership, MembershipAt, MessagePackCodec, PostcardCodec, RaftStateMachine,
-    Snapshot, SnapshotMeta, StoreId, snapshot_stream,
+    ByteForm, ClusterId, EntryCodec, LogId, LogTime, Membership, MembershipAt, MessagePackCodec,
+    PostcardCodec, RaftStateMachine, Snapshot, SnapshotMeta, StoreId, snapshot_stream,
 };
 use openconsensus_memstore::kv::Kv;
 use openconsensus_wal::WitnessFiles;
@@ -34,6 +35,29 @@ fn check_membership<K: EntryCodec<Kv>>(name: &str) {
 fn a_membership_with_zones_is_unchanged() {
     check_membership::<PostcardCodec>("membership-2/postcard.hex");
     check_membership::<MessagePackCodec>("membership-2/msgpack.hex");
+}
+
+#[test]
+fn a_membership_with_ancestors_is_unchanged() {
+    let (cluster, ancestors) = (ClusterId::new(7 << 100), vec![ClusterId::new(5), ClusterId::new(u128::MAX)]);
+    let zoned = MembershipFields { cluster, ancestors, ..(&membership()).into() };
+    let values = [Membership::from(zoned.clone()), MembershipFields { zones: None, ..zoned }.into()];
+    check_format_3::<PostcardCodec>("membership-3/postcard.hex", &values);
+    check_format_3::<MessagePackCodec>("membership-3/msgpack.hex", &values);
+    let encoded = values.each_ref().map(|value| value.to_bytes::<PostcardCodec>().unwrap());
+    for (bytes, value) in golden("membership-3/byte-form.hex", &encoded).into_iter().zip(&values) {
+        assert_eq!(Membership::<Kv>::from_bytes::<PostcardCodec>(bytes).unwrap(), *value);
+    }
+}
+
+fn check_format_3<K: EntryCodec<Kv>>(name: &str, values: &[Membership<Kv>; 2]) {
+    let encoded = values.each_ref().map(|value| {
+        let mut bytes = Vec::new();
+        K::encode_membership(value, &mut bytes).map(|()| bytes).unwrap()
+    });
+    for (bytes, value) in golden(name, &encoded).into_iter().zip(values) {
+        assert_eq!(K::decode_membership(bytes).unwrap(), *value);
+    }
 }
 
 #[tokio::test]

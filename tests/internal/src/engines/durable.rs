@@ -74,6 +74,7 @@ impl Durable<'_> {
             | Body::IdentityResponse { .. }
             | Body::Removed { .. }
             | Body::RemovalQuery
+            | Body::Superseded { .. }
             | Body::AdditionDiscarded { .. }
             | Body::TransferBegun { .. }
             | Body::TransferDrained

@@ -101,6 +101,13 @@ pub struct Node {
     pub requested_zones: BTreeMap<RequestId, u32>,
 }
 
+/// Most tests begin with memberships that record no stores, and so with disks that have no id.
+pub fn without_store_ids(config: &ValidConfig) -> ValidConfig {
+    let mut config = openconsensus::Config::clone(config);
+    config.unstable.allows_missing_store_id = true;
+    config.validate().expect("it was valid")
+}
+
 impl Node {
     pub fn new(id: u64, disk: Disk) -> Self {
         Self {
@@ -162,17 +169,13 @@ impl Node {
             // The node crashed after installing a snapshot, but before resetting its log.
             self.disk.purge(applied.last_applied);
         }
-        if self.disk.hard_state.store.is_none() && self.disk.last() == LogId::ZERO {
-            self.disk.hard_state.store =
-                openconsensus::StoreId::new(u128::from(self.id) << 64 | u128::from(seed) << 1);
-        }
         self.view = self.disk.clone();
         // The state machine is persistent, so it still has what a corrupt snapshot covered.
         let intact = self.snapshot.as_ref().filter(|_| !self.is_snapshot_damaged);
         let snapshot = intact.map_or(LogId::ZERO, |image| image.applied.last_applied);
         let recovered = self.disk.recover(self.id, seed, applied, snapshot);
         let recovered = Recovered { is_on_host: self.host.is_some() || self.is_monitored, ..recovered };
-        let engine = self.engine.insert(Engine::new(config.clone(), recovered, now)?);
+        let engine = self.engine.insert(Engine::new(without_store_ids(config), recovered, now)?);
         if !self.has_start_wait {
             engine.set_start_wait(now, Duration::ZERO);
         }

@@ -221,7 +221,7 @@ fn latest_log_prefers_higher_term_to_longer_log() {
 
 /// The nodes that were presumed lost restart with their old data.
 #[tokio::test(start_paused = true)]
-async fn old_cluster_cannot_disrupt_recovered_one() {
+async fn old_quorum_stops_and_keeps_its_data_when_it_calls_the_recovered_cluster() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.client().must_write(put("k", "old")).await;
     cluster.wait_equal(&[1, 2, 3]).await;
@@ -235,18 +235,16 @@ async fn old_cluster_cannot_disrupt_recovered_one() {
     let term = cluster.metrics(3).term;
     cluster.start(1).await;
     cluster.start(2).await;
-    // The old cluster has a quorum again, so it also makes progress.
-    let old = cluster.elect_among(&[1, 2]).await;
-    cluster.raft(old).write(put("k", "older")).await.unwrap();
-    eventually("the leader of the old cluster to be rejected", || {
-        let metrics = cluster.metrics(3);
-        if metrics.stranger.is_some_and(|stranger| stranger.id == old) { Ok(()) } else { Err(metrics) }
+    eventually("the old nodes to be fenced", || {
+        let stopped = [1, 2].map(|id| cluster.metrics(id).fatal.clone());
+        let are_fenced = stopped.iter().all(|it| matches!(it, Some(openconsensus::Fatal::Fenced(_))));
+        if are_fenced { Ok(()) } else { Err(stopped) }
     })
     .await;
     let metrics = cluster.metrics(3);
     assert_eq!((metrics.role, metrics.term), (RoleName::Leader, term));
     assert_eq!(cluster.reader(3).view().get("k").as_deref(), Some(&b"new"[..]));
-    assert_eq!(cluster.reader(old).view().get("k").as_deref(), Some(&b"older"[..]));
+    assert_eq!(cluster.reader(1).view().get("k").as_deref(), Some(&b"old"[..]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -188,7 +188,11 @@ impl System {
         let recovered =
             recover(self.engine_id(id), node.starts, disk, &node.machine, node.snapshot.as_deref());
         let recovered = Recovered { is_on_host: self.may_quiesce, ..recovered };
-        match Engine::new(config, recovered, node.now) {
+        match Engine::new(
+            openconsensus_internal_tests::engines::without_store_ids(&config),
+            recovered,
+            node.now,
+        ) {
             Ok(engine) => {
                 node.engine = engine;
                 node.engine.set_start_wait(node.now, Duration::ZERO);

@@ -139,7 +139,8 @@ impl Node {
         let machine = Arc::new(machine);
         let recovered = Recovered { is_on_host: may_quiesce, ..recover(id, 0, &mut disk, &machine, None) };
         let mut engine =
-            Engine::new(config.clone(), recovered, start()).expect("the initial disks are valid");
+            Engine::new(openconsensus_internal_tests::engines::without_store_ids(config), recovered, start())
+                .expect("the initial disks are valid");
         // The wait only delays, so the model has more behaviours without it.
         engine.set_start_wait(start(), Duration::ZERO);
         let disk = Arc::new(disk);

@@ -285,7 +285,7 @@ impl System {
                 None if has_store_ids => self.empty_disk(id, id),
                 None if self.is_split_off => Disk::default(),
                 None if is_member => self.first_log(),
-                None => self.empty_disk(id, id),
+                None => Disk::default(),
             };
             let machine = split.clone().unwrap_or_default();
             Arc::new(Node::new(id, &self.config, self.may_quiesce, disk, machine))

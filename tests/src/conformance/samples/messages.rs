@@ -147,6 +147,7 @@ impl<C: TypeConfig> Values<'_, C> {
     fn identities(&mut self) -> Vec<Body<C>> {
         let mut bodies =
             vec![Body::RemovalQuery, Body::Deleted, Body::AdditionDiscarded { last: self.log_id() }];
+        bodies.push(Body::Superseded { successor: self.cluster() });
         for flag in [false, true] {
             let (store, cluster, wall) = (self.store(), self.cluster(), self.clock(flag));
             let who =

@@ -135,7 +135,10 @@ impl<'a, C: TypeConfig> Values<'a, C> {
             (self.ids.into_iter().zip(names.iter().map(|name| name.to_string())).collect(), commit)
         });
         let nodes = self.nodes(members, shape);
-        MembershipFields { incoming, outgoing, retiring, goal, nodes, cluster, stores, zones }.into()
+        // Restored clusters, with and without zones.
+        let ancestors = (0..[2, 0, 0, 1, 0][shape.min(4)]).map(|_| self.cluster()).collect();
+        MembershipFields { incoming, outgoing, retiring, goal, nodes, cluster, stores, zones, ancestors }
+            .into()
     }
 
     pub(super) fn command(&mut self) -> C::Command {

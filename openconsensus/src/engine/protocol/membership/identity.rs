@@ -72,7 +72,9 @@ impl<C: TypeConfig> Engine<C> {
         let knows_cluster = membership.names(self.id, self.store);
         let claimant = self.claimant().unwrap_or_default();
         for (peer, message) in &mut self.effects.messages {
-            if knows_cluster || message.body.is_from_leader_or_candidate() {
+            if matches!(message.body, Body::Superseded { .. }) {
+                // It is for another cluster.
+            } else if knows_cluster || message.body.is_from_leader_or_candidate() {
                 message.recipient = address(membership, *peer);
             } else {
                 message.recipient.cluster = claimant;

@@ -153,7 +153,7 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
     }
     match values.iter().find(|value| !value.is_null()) {
         _ if !variants.is_empty() => return all,
-        _ if is(&["cluster", "superseded_by", "ours", "store", "stores.*"]) => {
+        _ if is(&["cluster", "superseded_by", "successor", "ancestors.*", "ours", "store", "stores.*"]) => {
             all.extend([Constant(json!(0)), Narrowed(64), Narrowed(127)])
         }
         Some(Value::Number(_)) if is(&["zones.commit"]) => all.push(Constant(json!(1))),

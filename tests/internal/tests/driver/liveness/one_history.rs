@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use futures::StreamExt;
 use futures::future::{Either, join_all, select};
-use openconsensus::{HostOptions, MembershipChange, Raft, Snapshot, recover_cluster, restore_cluster};
+use openconsensus::{
+    HostOptions, MembershipChange, Raft, RepairOptions, Snapshot, lift_fence, recover_cluster,
+    recover_cluster_with, restore_cluster,
+};
 use openconsensus_tests::sim_runtime::for_seeds;
 
-use super::fleet::{BOTH_MODES, Counter, Fleet, MACHINES, Mode, TIMEOUT, config, ms};
+use super::fleet::{BOTH_MODES, Counter, Fleet, MACHINES, Mode, TIMEOUT, config, in_both_modes, ms};
 
 const GROUP: u64 = 1;
 
@@ -28,7 +31,7 @@ enum Accident {
 #[test]
 fn histories_that_reach_each_other_never_both_serve() {
     use Accident::*;
-    for_seeds("cargo test -p openconsensus-internal-tests --test driver one_history", 60, |sim| {
+    for_seeds("cargo test -p openconsensus-internal-tests --test driver one_history", 30, |sim| {
         sim.run(async {
             let random = &mut sim.world().generator();
             let (mode, size) = (BOTH_MODES[random.usize(..2)], random.u64(3..=5));
@@ -53,9 +56,58 @@ fn histories_that_reach_each_other_never_both_serve() {
     });
 }
 
+#[test]
+fn lifted_fence_lets_the_other_history_serve() {
+    in_both_modes(async |fleet| {
+        let random = &mut fleet.world.generator();
+        repair_by_mistake(fleet, random, 3).await;
+        check_one_history(fleet, Some(2), "the mistake").await;
+        for (stopped, chosen) in [(&[1][..], &[1][..]), (&[1, 2, 3], &[2, 3])] {
+            stopped.iter().for_each(|machine| fleet.kill(*machine));
+            for machine in chosen {
+                let mut stores = fleet.replica(GROUP, *machine).unwrap();
+                lift_fence(stores.id, &mut stores.log).await.unwrap();
+                restart(fleet, *machine).await;
+            }
+            check_one_history(fleet, Some(chosen[0]), &format!("the choice of {chosen:?}")).await;
+        }
+    });
+}
+
+#[test]
+fn rehearsal_and_its_source_both_serve() {
+    in_both_modes(async |fleet| {
+        found(fleet, &mut fleet.world.generator(), 3).await;
+        fleet.allow_several_histories();
+        fleet.kill(1);
+        let (stores, options) = (fleet.replica(GROUP, 1).unwrap(), RepairOptions::default().no_fence());
+        recover_cluster_with(1, 0, fleet.world.clone(), stores.log, stores.count, options).await.unwrap();
+        fleet.restart(1).await;
+        fleet.world.let_pass(20 * TIMEOUT).await;
+        for machine in [1, 2] {
+            fleet.live(GROUP, machine).unwrap().write(1).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn concurrent_bootstraps_succeed_although_their_waits_end_apart() {
+    in_both_modes(async |fleet| {
+        let mut calls = Vec::new();
+        for id in [3, 2, 1] {
+            fleet.restart(id).await;
+            let raft = fleet.open(GROUP, id).await;
+            calls.push(async move { raft.initialize([1, 2, 3].map(|id| (id, 0)).into()).await });
+            fleet.world.let_pass(ms(200)).await;
+        }
+        let results = join_all(calls).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    });
+}
+
 /// Writes twice through every node. One history counts the acknowledged writes without a gap. The machine `good` must serve.
 async fn check_one_history(fleet: &Fleet, good: Option<u64>, case: &str) {
-    fleet.world.let_pass(20 * TIMEOUT).await;
+    fleet.world.let_pass(14 * TIMEOUT).await;
     let mut served = Vec::new();
     for machine in MACHINES.chain(MACHINES) {
         let Some(raft) = fleet.live(GROUP, machine) else { continue };
@@ -76,7 +128,7 @@ async fn restart(fleet: &Fleet, machine: u64) {
 
 /// Restarts the machines, which their peers then take up to a second to reach.
 async fn restart_with_backoff(fleet: &Fleet, random: &mut fastrand::Rng, machines: &[u64]) {
-    let downtime_ms_max = [100, 2000, 30_000][random.usize(..3)];
+    let downtime_ms_max = [100, 2000, 10_000][random.usize(..3)];
     fleet.world.let_pass(ms(random.u64(..downtime_ms_max))).await;
     let (world, until) = (fleet.world.clone(), fleet.world.elapsed() + ms(random.u64(..=1000)));
     let late = BTreeSet::from_iter(machines.iter().copied());

@@ -534,6 +534,15 @@ fn state_inconsistent_with_log_fails_startup() {
     assert!(openconsensus::engine::Engine::new(config, recovered, std::time::Instant::now()).is_err());
 }
 
+/// Without an id, a wiped node would pass for the member that it was.
+#[test]
+fn empty_store_without_an_id_fails_startup() {
+    let recovered = Disk::default().recover(1, 1, AppliedState::default(), LogId::ZERO);
+    let config = Config::default().validate().expect("the configuration is valid");
+    let error = openconsensus::engine::Engine::new(config, recovered, std::time::Instant::now()).unwrap_err();
+    assert!(error.contains("no store id"), "{error}");
+}
+
 /// databendlabs/openraft (fix 89bb48f8).
 ///
 /// A restart lost the in-memory state, but the last snapshot's index was taken as applied, so all keys were gone. Here
