@@ -92,8 +92,12 @@ impl<C: TypeConfig> Raft<C> {
         id: C::NodeId,
         voters: &BTreeSet<C::NodeId>,
     ) -> Result<(), InitializeError<C>> {
-        // Two timeouts for its handshake, and as many for its election and first append.
-        let timeout = Duration::from_millis(4 * self.shared().config().election_timeout_ms_max());
+        // Its start wait, two timeouts for its handshake, and as many for its election and first append.
+        let timeout = {
+            let config = self.shared().config();
+            config.start_wait(crate::config::RECONNECT_DELAY)
+                + Duration::from_millis(4 * config.election_timeout_ms_max())
+        };
         let has_membership = |metrics: &RaftMetrics<C>| !metrics.membership.membership.is_empty();
         match self.wait(timeout).until("the first membership", has_membership).await {
             Ok(metrics) if metrics.membership.membership.nodes().keys().eq(voters) => Ok(()),

@@ -75,7 +75,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn resume_waiting_bootstraps(&mut self, now: Instant) {
         for WaitingBootstrap { request, cluster, nodes } in std::mem::take(&mut self.waiting_bootstraps) {
             match self.leader().filter(|id| nodes.contains_key(id)) {
-                // That node's wait has ended first.
+                // That node has bootstrapped meanwhile.
                 Some(id) => self.reply(
                     request,
                     Reply::InitializeFailed(InitializeError::Join(JoinError::Founding { id })),
