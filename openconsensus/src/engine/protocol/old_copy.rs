@@ -9,6 +9,7 @@
 use std::time::Instant;
 
 use crate::engine::Engine;
+use crate::engine::protocol::membership::former::may_have_forgotten;
 use crate::engine::protocol::membership::join::identity_request;
 use crate::error::{Fatal, history_conflict};
 use crate::message::{AppendResult, Body, Message, Quiesce};
@@ -39,7 +40,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The entry by which `message`, in whatever term, proves that this sole voter has lost data.
     #[inline]
-    pub(super) fn missed_entry(&self, message: &Message<C>) -> Option<LogId> {
+    pub(super) fn missed_entry(&self, from: C::NodeId, message: &Message<C>) -> Option<LogId> {
         if self.log.membership().voters().len() != 1 {
             return None;
         }
@@ -60,9 +61,17 @@ impl<C: TypeConfig> Engine<C> {
             _ => return None,
         };
         // The copy and the real leader may have the same term, and so give different entries the same log id.
-        let is_rivals = self
-            .as_leader()
-            .is_some_and(|own| self.term <= committed.term || own.term_start() <= committed.index);
+        let membership = self.log.membership();
+        let is_stranger = || {
+            membership.store(from).is_none()
+                && !membership.is_member(from)
+                && !self.store.is_none()
+                && !may_have_forgotten(&self.config, membership, from)
+        };
+        // A sole voter that has been contradicted follows no leader, whatever ids that one names.
+        let is_rivals = self.as_leader().map_or(self.contradicted_at.is_some(), |own| {
+            self.term <= committed.term || own.term_start() <= committed.index || is_stranger()
+        });
         let is_missed = is_rivals || self.log.lacks(committed) || self.log.contradicts_committed(committed);
         (is_missed && self.is_sole_voter()).then_some(committed)
     }

@@ -40,7 +40,7 @@ impl<C: TypeConfig> Engine<C> {
         if rules.is_from_leader() && self.ignores_removed_leader(from, message.term) {
             return;
         }
-        if let Some(missed) = self.missed_entry(&message) {
+        if let Some(missed) = self.missed_entry(from, &message) {
             return self.on_missed_entry(now, from, missed);
         }
         if let Some(reason) = self.contradiction_of_role(from, &message) {
