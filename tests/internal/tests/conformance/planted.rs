@@ -25,13 +25,13 @@ use bugs::{Bug, Survey};
 fn log_suite_catches_every_planted_bug() {
     let checks =
         ["every_field_of_the_hard_state_is_stored", "every_field_of_an_entry_is_stored_at_any_index"];
-    assert_eq!(measure(&checks, 2, &|| block_on(broken_log::run_suite())), 252);
+    assert_eq!(measure(&checks, 2, &|| block_on(broken_log::run_suite())), 272);
 }
 
 #[test]
 fn state_machine_suite_catches_every_planted_bug() {
     let checks = ["every_field_survives_restarts_and_snapshots"];
-    assert_eq!(measure(&checks, 6, &|| block_on(broken_state_machine::run_suite())), 333);
+    assert_eq!(measure(&checks, 6, &|| block_on(broken_state_machine::run_suite())), 373);
 }
 
 #[test]
@@ -41,13 +41,13 @@ fn network_suite_catches_every_planted_bug() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(broken_network::run_suite())
     };
-    assert_eq!(measure(&checks, 4, &suite), 1031);
+    assert_eq!(measure(&checks, 4, &suite), 1052);
 }
 
 #[test]
 fn codec_suite_catches_every_planted_bug() {
     let checks = ["node_ids_and_nodes_round_trip", "every_field_of_a_membership_round_trips"];
-    assert_eq!(measure(&checks, 0, &codecs::run_suite), 51);
+    assert_eq!(measure(&checks, 0, &codecs::run_suite), 59);
 }
 
 #[test]
