@@ -56,7 +56,7 @@
 //!   unchanged old data or reject the directory.
 //! * A node that needs a snapshot from a leader on the other store stops, with its data unchanged. Convert the remaining nodes, and start it
 //!   again. In a cluster of three, writes pause while a second node is down.
-//! * A comparison during the rollout omits the nodes on another store than the leader's. Without a new schema version they count as
+//! * A comparison during the rollout omits the nodes on another store than the leader's. Without a new schema version they may count as
 //!   diverged instead, and serve nothing until `clear-divergence` or a comparison after the rollout.
 //! * To use a backup from before the move, restore it with the old program, and then start the new one.
 //! * The old program rejects a converted directory. To go back while the leader is unconverted, replace the converted nodes with empty old
