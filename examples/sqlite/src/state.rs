@@ -81,7 +81,7 @@ impl RaftStateMachine<App> for State {
         // The view opens before the next `apply`, and another thread reads it.
         let opened = self.database.run(move |_| {
             let view = View::open(&path)?;
-            thread::spawn(move || sender.send(view.digest().map_err(into_io)));
+            thread::spawn(move || drop(sender.send(view.digest().map_err(into_io))));
             Ok(digest)
         });
         Box::pin(async { opened.await?.await.map_err(io::Error::other)? })
