@@ -236,9 +236,12 @@ fn unresponsive_learner_is_still_catching_up() {
     let error = node.runtime.run_until(adding).unwrap().unwrap_err();
     let last = node.metrics().last.index;
     assert_eq!(error, ChangeMembershipError::StillCatchingUp { id: 2, matched: 0, last });
-    // Without `wait`, the repeated call succeeds at once.
-    let again = node.runtime.run_until(node.raft.add_learner(2, (), None)).unwrap();
-    assert_eq!(again, Ok(node.metrics().membership.log_id));
+    // A repeated call succeeds only once the node has shown that it still has its store.
+    let mut again = Box::pin(node.raft.add_learner(2, (), None));
+    assert!(node.runtime.run_until(again.as_mut()).is_none());
+    node.runtime.advance(Duration::from_secs(10));
+    let silent = JoinError::Silent { nodes: BTreeSet::from([2]), reason: None };
+    assert_eq!(node.runtime.run_until(again), Some(Err(ChangeMembershipError::Join(silent))));
 }
 
 /// The node may be running and reject the connection, for example because of another cluster name. The operator needs

@@ -168,7 +168,9 @@ mod tests {
         let (old, new) = (LogId::new(2, 1), LogId::new(4, 2));
         let append = |prev, id: LogId, commit| {
             let entries = vec![Entry::new(id, Payload::Blank)].into();
-            Input::Receive { from: 2, message: Message::new(id.term, Body::Append { prev, entries, commit }) }
+            let mut message = Message::new(id.term, Body::Append { prev, entries, commit });
+            message.recipient.store = Recovered::<U64>::fresh(1).hard_state.store;
+            Input::Receive { from: 2, message }
         };
         engine.step(now, append(LogId::ZERO, old, 0));
         assert!(dispatched_batches(&mut engine, now).is_empty());
