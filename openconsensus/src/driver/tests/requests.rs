@@ -230,7 +230,7 @@ fn wait_ignores_early_timer() {
 #[test]
 fn unresponsive_learner_is_still_catching_up() {
     let node = Node::leader_without_peers();
-    let mut adding = Box::pin(node.raft.add_learner(2, (), Some(Duration::from_millis(200))));
+    let mut adding = Box::pin(node.raft.wait_for_learner(2, Duration::from_millis(200)));
     assert!(node.runtime.run_until(adding.as_mut()).is_none());
     node.runtime.advance(Duration::from_millis(200));
     let error = node.runtime.run_until(adding).unwrap().unwrap_err();
