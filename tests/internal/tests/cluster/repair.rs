@@ -244,6 +244,11 @@ async fn old_quorum_stops_and_keeps_its_data_when_it_calls_the_recovered_cluster
     let metrics = cluster.metrics(3);
     assert_eq!((metrics.role, metrics.term), (RoleName::Leader, term));
     assert_eq!(cluster.reader(3).view().get("k").as_deref(), Some(&b"new"[..]));
+    // The operator may still choose the old history.
+    cluster.stop(3).await;
+    cluster.stop(1).await;
+    recover(&cluster, 1).await;
+    cluster.start(1).await.read().await.unwrap();
     assert_eq!(cluster.reader(1).view().get("k").as_deref(), Some(&b"old"[..]));
 }
 
