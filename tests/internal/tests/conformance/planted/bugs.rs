@@ -220,8 +220,10 @@ impl Bug {
             match self.path.iter().rfind(|name| name.starts_with(char::is_lowercase)).map(String::as_str) {
                 _ if self.site == "stored_session_key" => "sessions",
                 Some("members" | "commit") if self.path.iter().any(|name| name == "zones") => "zones",
-                // The serde form keeps the cluster id with the zones.
-                Some("zones") if matches!(self.damage, Damage::NotCleared) => "cluster",
+                // The serde form keeps the cluster id with the zones, unless there are ancestors.
+                Some("zones") if matches!(self.damage, Damage::NotCleared) && seen.contains("cluster`") => {
+                    "cluster"
+                }
                 // The serde form has its own names for these.
                 Some("forfeited_ms") if self.site == "stored_hard_state" => "clock_offset_ms",
                 Some("forfeited_ms") => "epoch",

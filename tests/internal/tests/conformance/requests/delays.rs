@@ -120,6 +120,7 @@ fn slow_connects_delay_a_bootstrap_and_a_failover_by_a_few_connects() {
             Box::pin(async move {
                 wire.set(|link| link.connect = connect);
                 let mut cluster = Cluster::empty(&wire, 3).await;
+                cluster.nodes[0].0.skip_start_wait();
                 let (began, limit) = (wire.world.elapsed(), 3 * connect + 4 * ELECTION_TIMEOUT);
                 cluster.nodes[0]
                     .0
