@@ -97,6 +97,12 @@ fn vote_survives_the_replacement_of_one_empty_log_by_another() {
     let node = Node::with_log(true);
     let install = node.begin_install();
     assert!(node.grants_vote());
+    // Without its leader's epoch, the install would change the hard state anyway.
+    node.deliver(
+        3,
+        TERM + 1,
+        Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 },
+    );
     let own = node.log.with(|state| state.hard_state);
     node.replace_log(10..10);
     node.state_machine.release();

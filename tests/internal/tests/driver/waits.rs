@@ -95,6 +95,8 @@ write_stream           NotLeader     NotLeader          NotLeader     NotLeader 
 read                   NotConfirmed! NotConfirmed!      NotConfirmed! Witness            Ok                 NotConfirmed!
 read_by_lease          NotConfirmed! NotConfirmed!      NotConfirmed! Witness            Ok                 NotConfirmed!
 read_with              Behind!       Ok                 Behind!       Witness            Ok                 Ok
+read_time              NotConfirmed! NotConfirmed!      NotConfirmed! Witness            Ok                 NotConfirmed!
+advance_log_time       NotLeader     NotLeader          NotLeader     NotLeader          NotLeader          NotLeader
 catch_up               NotConfirmed! NotConfirmed!      NotConfirmed! Ok                 Ok                 NotConfirmed!
 initialize             Join          AlreadyInitialized Join          AlreadyInitialized AlreadyInitialized AlreadyInitialized
 wait_for_learner       NotLeader     NotLeader          NotLeader     NotLeader          NotLeader          NotLeader
@@ -140,6 +142,8 @@ async fn call(name: &str, raft: &Raft<Kv>) -> (String, String) {
         "read" => describe(raft.read().await),
         "read_by_lease" => describe(raft.read_with(Freshness::LatestByLease).await),
         "read_with" => describe(raft.read_with(Freshness::Entry(1)).await),
+        "read_time" => describe(raft.read_time(Freshness::Latest).await),
+        "advance_log_time" => describe(raft.advance_log_time().await),
         "catch_up" => describe(raft.catch_up().await),
         "initialize" => describe(raft.initialize([1, 2, 3].map(|id| (id, address(id))).into()).await),
         "change_membership" => describe(raft.change_membership(demotion, None).await),
