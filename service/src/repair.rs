@@ -113,7 +113,7 @@ pub async fn restore<S: Store>(
 
 /// Creates a cluster from a backup. Its node gets `id`, or a random one.
 ///
-/// It calls the backup's members to fence them if it has the address of one, and its own
+/// It fences the nodes of the backup's cluster that call it under its id, and those at its own
 /// [expected addresses](crate::NodeBuilder::peers) if its node is one of them.
 ///
 /// # Errors
@@ -138,10 +138,7 @@ pub async fn restore_with<S: Store>(
     let cluster_id = restored.map_err(Failure::refused)?;
     if old_nodes != OldNodes::Ignore && !ancestor.is_none() {
         let mut targets = Targets::load(new.path())?;
-        // The others call this address, but the handshake rejects a call for another id.
-        let replaces_member = former_members.contains(&target.address);
-        let addresses = if replaces_member { former_members.clone() } else { vec![NO_ADDRESS.into()] };
-        targets.nodes.extend(addresses.into_iter().map(|address| (ancestor, address)));
+        targets.nodes.insert((ancestor, NO_ADDRESS.into()));
         targets.save_in(new.path())?;
     }
     finish(new, old_nodes, &[ancestor], former_members, NewCluster { cluster, cluster_id, id })
