@@ -37,7 +37,7 @@ pub struct ServeArgs<P: Service> {
     /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing wait for them
     #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = Variable(BoolishValueParser::new()))]
     no_bootstrap: bool,
-    /// For tests and demos: an empty node skips its start wait
+    /// For tests and demos: an empty node skips its start wait, and may then found a second cluster
     #[arg(long, hide = true)]
     bootstrap_at_once: bool,
     /// Run only in the cluster with this id, which `status` prints: exit on another cluster's directory, join no other
