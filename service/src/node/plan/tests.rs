@@ -75,7 +75,9 @@ fn initial_member_must_be_listed_at_its_own_address() {
 fn leadership_flags_reach_raft() {
     let dir = tempfile::tempdir().unwrap();
     let config = |flags| plan(dir.path(), &format!("--listen h:1 --join {flags}")).unwrap().raft_config();
-    assert_eq!(config(""), ConfigArgs::default().config());
+    // A service compares the replicas hourly on any store.
+    let compare_interval_ms = Some(3_600_000);
+    assert_eq!(config(""), Config { compare_interval_ms, ..ConfigArgs::default().config() });
     assert!(!config("--no-slow-leader-transfer").tuning.slow_leader_transfer);
     let priorities = BTreeMap::from([("h:1".into(), 2), ("h:2/h:3".into(), 0), ("[::1]:4".into(), 1)]);
     let preferring = config("--election-priority h:1=2,h:2/h:3=0 --election-priority [::1]:4=1");
