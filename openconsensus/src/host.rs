@@ -355,7 +355,7 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// A hung store keeps the call from returning. It logs `raft.host.waiting` with the groups after the stall timeout.
     pub async fn shutdown(&self) {
-        let stop = crate::sync::OnDrop(|| {
+        let stop = std::mem::DropGuard::new((), |()| {
             self.inner.is_closed.store(true, Ordering::Relaxed);
             self.inner.nodes().values().for_each(Raft::stop_gracefully);
         });

@@ -194,7 +194,7 @@ impl<C: TypeConfig> Raft<C> {
     /// The stopped node applies all committed entries, and saves its state. If that fails or takes over eight seconds, it logs
     /// `raft.snapshot.not_saved`, and the next start replays the log.
     pub async fn shutdown(&self) {
-        let stop = crate::sync::OnDrop(|| self.stop_gracefully());
+        let stop = std::mem::DropGuard::new((), |()| self.stop_gracefully());
         self.confirm_commit().await;
         drop(stop);
         self.shared().tasks.ended().await;

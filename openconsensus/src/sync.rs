@@ -20,15 +20,6 @@ pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Calls its function when it is dropped, as by a cancelled future.
-pub(crate) struct OnDrop<F: FnMut()>(pub(crate) F);
-
-impl<F: FnMut()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        self.0();
-    }
-}
-
 /// Held by every task of a node, and dropped last. Nothing is ever sent: the receiver completes when the last guard is
 /// dropped.
 pub(crate) type TaskGuard = Arc<oneshot::Sender<()>>;
