@@ -76,8 +76,8 @@ fn leader_that_builds_for_a_peer_stays_on_its_stalled_host() {
     check_seed(28_450_227);
 }
 
-/// A majority's clocks run faster than the leader's, so log time jumps in an idle group.
+/// A majority's clocks run faster than the leader's in an idle group.
 #[test]
-fn group_converges_although_log_time_jumps() {
+fn group_converges_although_clocks_run_faster_than_log_time() {
     check_seed(28_449_951);
 }
