@@ -1,9 +1,10 @@
 //! Benchmark results, printed as a table and stored as JSON.
 
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use time::UtcDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::machine::{Disk, Machine};
 use crate::options::Options;
@@ -142,7 +143,8 @@ pub type Contender<'a> = (&'a str, Box<dyn FnMut(usize) -> Result<Sample, Failur
 impl Report {
     /// Creates an empty report.
     pub fn new(benchmark: &str, options: &Options) -> Self {
-        let date = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let date =
+            UtcDateTime::now().truncate_to_second().format(&Rfc3339).expect("the year has four digits");
         let mut arguments = std::env::args();
         let program = arguments.next().unwrap_or_default();
         let program = Path::new(&program).file_name().map(|name| name.to_string_lossy().into_owned());
