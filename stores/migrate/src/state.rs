@@ -72,7 +72,7 @@ impl<C: StoredConfig> OldState<C> {
         }
         let mut file = files::private().create_new(true).open(to.join(STATE))?;
         io::copy(&mut File::open(&self.path)?, &mut file)?;
-        let backend = FileBackend::new(file).map_err(from_redb)?;
+        let backend = FileBackend::new(file);
         let database =
             Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend).map_err(from_redb)?;
         let transaction = database.begin_write().map_err(from_redb)?;

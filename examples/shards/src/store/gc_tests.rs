@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::channel::mpsc::unbounded;
 use futures::executor::block_on;
 use openconsensus::{ApplyBatch, Entries, Entry, LogId, LogTime, Payload, RaftStateMachine};
-use redb::StorageBackend;
 use redb::backends::InMemoryBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::*;
 use crate::command::{Answer, Command};
@@ -18,25 +18,25 @@ use crate::transaction::Write;
 struct Counting(InMemoryBackend, Arc<AtomicUsize>);
 
 impl StorageBackend for Counting {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let is_writer = std::thread::current().name() == Some("shards-store");
         self.1.fetch_add(usize::from(is_writer), Ordering::Relaxed);
         self.0.read(offset, out)
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.write(offset, data)
     }
 }

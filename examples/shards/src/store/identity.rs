@@ -29,7 +29,7 @@ impl Identity {
 
 impl View {
     pub(crate) fn identity(&self) -> io::Result<Option<Identity>> {
-        let row = self.table(SINGLE)?.get(IDENTITY).map_err(io_error)?;
+        let row = self.table(SINGLE)?.get_owned(IDENTITY).map_err(io_error)?;
         row.map(|row| decode(row.value())).transpose()
     }
 }

@@ -44,7 +44,7 @@ fn check(database: &Database) -> io::Result<()> {
     if transaction.list_tables().map_err(io_error)?.next().is_none() {
         return Ok(());
     }
-    let row = transaction.open_table(SINGLE).map_err(table_error)?.get(FORMAT).map_err(io_error)?;
+    let row = transaction.open_table(SINGLE).map_err(table_error)?.get_owned(FORMAT).map_err(io_error)?;
     // Format 1 has no such row.
     let found: u64 = row.map_or(Ok(1), |row| decode(row.value()))?;
     if found == FORMAT_NOW {

@@ -81,7 +81,7 @@ impl View {
     }
 
     pub(crate) fn applied(&self, group: GroupId) -> io::Result<AppliedState<Shard>> {
-        let applied = self.table(APPLIED)?.get(group).map_err(io_error)?;
+        let applied = self.table(APPLIED)?.get_owned(group).map_err(io_error)?;
         applied.map_or_else(|| Ok(AppliedState::default()), |applied| decode(applied.value()))
     }
 
@@ -117,7 +117,7 @@ impl View {
 
     /// The current and former hosts of the directory.
     pub(crate) fn hosts(&self) -> io::Result<Vec<String>> {
-        let hosts = self.table(SINGLE)?.get(HOSTS).map_err(io_error)?;
+        let hosts = self.table(SINGLE)?.get_owned(HOSTS).map_err(io_error)?;
         hosts.map_or_else(|| Ok(Vec::new()), |hosts| decode(hosts.value()))
     }
 

@@ -9,7 +9,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, Entry, LogId, LogTime, Membership, MessagePackCodec, Payload, RaftStateMachine,
     Snapshot, snapshot_stream,
 };
-use openconsensus_redb::redb::TableDefinition;
+use openconsensus_redb::redb::{ReadableTable, TableDefinition};
 use openconsensus_service::repair::{BackupFile, Inspection, OldNodes, Survey, Target, recover, restore};
 use openconsensus_service::store::{
     Fjall, Identity, OpenError, Opened, Queryable, Redb, StoreOptions, has_supplied_store,

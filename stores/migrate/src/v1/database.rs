@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use openconsensus_redb::VerifiedDatabase;
-use openconsensus_redb::redb::{ReadTransaction, ReadableDatabase, TableDefinition};
+use openconsensus_redb::redb::{ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
 use openconsensus_store_common::{About, OpenError, invalid_data};
 use serde::de::DeserializeOwned;
 

@@ -4,7 +4,7 @@ use std::io;
 
 use openconsensus::{HardState, Index, LogId, LogState, StoreId, Term};
 use openconsensus_redb::StoredConfig;
-use openconsensus_redb::redb::TableDefinition;
+use openconsensus_redb::redb::{ReadableTable, TableDefinition};
 
 use super::database::{Database, unseal};
 use super::{Fields, Record, Visit};

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use openconsensus_redb::redb::StorageBackend;
+use openconsensus_redb::redb::{BackendError, StorageBackend};
 
 /// A simulated disk. Clones share its state.
 #[derive(Clone, Debug, Default)]
@@ -201,25 +201,25 @@ fn files_below(dir: &Path, below: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.lock().cached.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let content = self.lock();
         let start = offset as usize;
         let bytes = content.cached.get(start..start + out.len());
-        out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(bytes.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // As with a sparse file, only writes use space.
         self.lock().change(Change::SetLen(len));
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut content = self.lock();
         content.count_operation()?;
         if content.is_recording {
@@ -235,12 +235,12 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut content = self.lock();
         content.count_operation()?;
         if let Some(space) = content.space {
             let Some(left) = space.checked_sub(data.len() as u64) else {
-                return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device").into());
             };
             content.space = Some(left);
         }

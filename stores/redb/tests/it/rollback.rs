@@ -8,7 +8,7 @@ use openconsensus::{
     AppliedState, ApplyBatch, Entries, Entry, Groups, LogId, Payload, PostcardCodec, RaftLogStorage,
     RaftStateMachine, Schema, Sessions, TypeConfig,
 };
-use openconsensus_redb::redb::{Database, TableDefinition};
+use openconsensus_redb::redb::{Database, ReadableTable, TableDefinition};
 use openconsensus_redb::{
     Application, BoxError, OpenError, Options, RedbGroups, RedbStateMachine, StateTable, StoresBuilder,
     Survivor, Transaction,

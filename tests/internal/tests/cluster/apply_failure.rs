@@ -308,7 +308,7 @@ async fn corrected_program_gets_past_the_entry_and_keeps_all_other_writes() {
         eventually("all writes", || {
             let rows = reader.view().unwrap().open_table(ROWS).unwrap();
             let keys = ["acknowledged", "before", "panic", "after", "later"];
-            let found = keys.map(|key| rows.get(key).unwrap().is_some());
+            let found = keys.map(|key| rows.get_owned(key).unwrap().is_some());
             if found == [true, true, false, true, true] { Ok(()) } else { Err((raft.id(), found)) }
         })
         .await;

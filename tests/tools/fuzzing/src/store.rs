@@ -14,7 +14,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::{Command, Kv};
 use openconsensus_redb::kv::KvApplication;
-use openconsensus_redb::redb::StorageBackend;
+use openconsensus_redb::redb::{BackendError, StorageBackend};
 use openconsensus_redb::{Identity, Options, RedbLog, RedbStateMachine};
 
 use crate::bytes_in::BytesIn;
@@ -30,37 +30,38 @@ impl File {
 }
 
 impl StorageBackend for File {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.bytes().len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let bytes = self.bytes();
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let end =
             start.checked_add(out.len()).ok_or_else(|| io::Error::other("the end of the read overflows"))?;
-        let found = bytes.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let found = bytes.get(start..end).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         out.copy_from_slice(found);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // A corrupt length must not exhaust memory. A real disk would be full.
         if 1 << 28 < len {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
         self.bytes().resize(usize::try_from(len).map_err(io::Error::other)?, 0);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut bytes = self.bytes();
         let start = usize::try_from(offset).map_err(io::Error::other)?;
-        let position = bytes.get_mut(start..start + data.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let position =
+            bytes.get_mut(start..start + data.len()).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         position.copy_from_slice(data);
         Ok(())
     }

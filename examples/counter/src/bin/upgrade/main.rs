@@ -85,7 +85,7 @@ impl<R: Release> Node<R> {
             }
             ["get"] => {
                 raft.read().await?;
-                let total = self.reader.view()?.open_table(TOTAL)?.get(())?;
+                let total = self.reader.view()?.open_table(TOTAL)?.get_owned(())?;
                 return Ok(total.map_or(0, |total| total.value()).to_string());
             }
             ["peers"] => return Ok(self.peers()),

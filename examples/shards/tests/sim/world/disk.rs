@@ -1,6 +1,5 @@
 //! A database file that loses its unsynced writes in a crash.
 
-use std::io;
 use std::sync::{Arc, Mutex};
 
 use super::lock;
@@ -23,16 +22,16 @@ impl Disk {
 }
 
 impl redb::StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(lock(&self.0).current.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         out.copy_from_slice(&lock(&self.0).current[offset as usize..][..out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         // `Vec::resize` is slow in debug builds.
         let current = &mut lock(&self.0).current;
         current.truncate(len as usize);
@@ -40,13 +39,13 @@ impl redb::StorageBackend for Disk {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         let Images { current, synced } = &mut *lock(&self.0);
         synced.clone_from(current);
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         lock(&self.0).current[offset as usize..][..data.len()].copy_from_slice(data);
         Ok(())
     }

@@ -192,7 +192,7 @@ fn unswept_entries_are_ignored_and_deleted_after_a_crash() {
     log.idle().unwrap();
     assert_eq!(log.idle_after(), Some(SEAL_AFTER));
     let table = log.database.begin_read().unwrap().open_table(ENTRIES).unwrap();
-    let stored: Vec<_> = table.range::<u64>(..).unwrap().map(|pair| pair.unwrap().0.value()).collect();
+    let stored: Vec<_> = table.range(..).unwrap().map(|pair| pair.unwrap().0.value()).collect();
     assert_eq!(stored, [7, 8, 9]);
 }
 

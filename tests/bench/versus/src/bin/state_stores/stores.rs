@@ -141,7 +141,7 @@ impl Store for OnRedb {
     }
 
     fn check_row(&self, row: Row) -> Result<(), Failure> {
-        let found = self.0.view()?.open_table(REDB_ROWS)?.get(&row.key.to_be_bytes()[..])?;
+        let found = self.0.view()?.open_table(REDB_ROWS)?.get_owned(&row.key.to_be_bytes()[..])?;
         check(row, found.as_ref().map(|value| value.value()))
     }
 }
