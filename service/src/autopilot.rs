@@ -51,7 +51,7 @@ pub use decision::Decision;
 pub use view::{Status, View};
 
 const STABLE_TIME: Duration = Duration::from_secs(10);
-const DEAD_TIME: Duration = Duration::from_secs(300);
+const DEAD_TIME: Duration = Duration::from_mins(5);
 /// Two samples of the members' health.
 const STABLE_TIME_MIN: Duration = driver::SAMPLE_INTERVAL.saturating_mul(2);
 /// A new member counts as unreachable until its first response, so it needs time to connect.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cluster::Cluster;
 
 /// Bounds both the search for a leader and the wait for one response.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The delay before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(5);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 /// How long [`copy`] waits for the files to stop changing.
-const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+const COPY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The files in and below a directory, by relative path.
 pub type Image = BTreeMap<PathBuf, Vec<u8>>;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Long enough for any working operation on a busy machine.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The first interval between two checks, and the only one that the `eventually` functions use.
 const INTERVAL_MIN: Duration = Duration::from_millis(2);

@@ -14,7 +14,7 @@ fn run(dir: &Path, counters: u64) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_groups"));
     command.arg(dir).args([port.to_string(), counters.to_string()]);
     let child = Child::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped())).unwrap();
-    child.output(Duration::from_secs(120)).unwrap()
+    child.output(Duration::from_mins(2)).unwrap()
 }
 
 #[track_caller]

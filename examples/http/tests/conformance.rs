@@ -99,7 +99,7 @@ async fn a_leader_whose_listener_and_inbound_connections_close_is_replaced() {
     let addresses = nodes.iter().map(|(id, (_, started))| (*id, started.node.clone())).collect();
     nodes[&1].0.skip_start_wait();
     nodes[&1].0.initialize(addresses).await.unwrap();
-    let patience = Duration::from_secs(60);
+    let patience = Duration::from_mins(1);
     let leader = nodes[&1].0.wait(patience).leader().await.unwrap();
     let (_still_running, started) = nodes.remove(&leader).unwrap();
     Over.stop(started.endpoint).await;
@@ -131,7 +131,7 @@ async fn a_snapshot_of_200_megabytes_passes_the_body_limit() {
         network.attach(&raft);
         (raft, node, reader)
     };
-    let (patience, value) = (Duration::from_secs(300), |key: u8| vec![key; 1_000_000]);
+    let (patience, value) = (Duration::from_mins(5), |key: u8| vec![key; 1_000_000]);
     let (leader, node, _) = start(1).await;
     leader.skip_start_wait();
     leader.initialize([(1, node)].into()).await.unwrap();

@@ -28,7 +28,7 @@ use crate::serve::{self, ServeArgs};
 use crate::status::Status;
 
 /// The default `--timeout` of bulk transfers, which can overload the hosts by themselves.
-const BULK_TIMEOUT: Duration = Duration::from_secs(60);
+const BULK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A sharded key-value store with transactions: server, client and admin tool
 #[derive(Debug, Parser)]

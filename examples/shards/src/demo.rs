@@ -30,7 +30,7 @@ const IMPORTERS: u64 = 8;
 const BATCH_PAIRS: u64 = 500;
 
 /// How long the demo waits for each condition and request.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `shards demo`.

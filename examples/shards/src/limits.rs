@@ -7,7 +7,7 @@ use crate::protocol::{Failure, Invalid};
 use crate::versions::{KEY_BYTES_MAX, LAST_KEY};
 
 /// The least that `serve --retention` accepts.
-pub const RETENTION_MIN: Duration = Duration::from_secs(60);
+pub const RETENTION_MIN: Duration = Duration::from_mins(1);
 
 /// The maximum size of a key plus its value: one log entry, less its header.
 pub const PAIR_BYTES_MAX: usize = (4 << 20) - 96;

@@ -21,7 +21,7 @@ use crate::region::Key;
 use crate::store::Store;
 
 /// How long a new replica may take to catch up.
-const COPY_TIMEOUT: Duration = Duration::from_secs(120);
+const COPY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How often the wait for a new replica checks whether it is stuck.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_secs(3);

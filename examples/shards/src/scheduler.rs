@@ -61,9 +61,9 @@ impl Default for Goals {
             replicas: 3,
             region_bytes_max: 64 << 20,
             region_load_max: 4000,
-            merge_after: Duration::from_secs(600),
-            gone_after: Duration::from_secs(60),
-            kept_for: Duration::from_secs(600),
+            merge_after: Duration::from_mins(10),
+            gone_after: Duration::from_mins(1),
+            kept_for: Duration::from_mins(10),
         }
     }
 }

@@ -16,7 +16,7 @@ use smol_cluster::Tcp;
 fn every_node_of_the_example_reads_the_write() {
     let mut example = smol::process::Command::new(env!("CARGO_BIN_EXE_smol-cluster"));
     let timeout = async {
-        smol::Timer::after(Duration::from_secs(60)).await;
+        smol::Timer::after(Duration::from_mins(1)).await;
         panic!("the example hangs")
     };
     let output = smol::block_on(smol::future::or(example.kill_on_drop(true).output(), timeout)).unwrap();

@@ -19,12 +19,12 @@ use crate::connection::connector::{ByteStream, open_channel};
 use crate::connection::guarded::{ByteCounts, Guarded, Traffic};
 
 /// Disables the ping timeout of the HTTP/2 library.
-pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 /// The allowance for sent data assumes a link of 250 kbit/s.
 const ALLOWANCE_PER_BYTE: Duration = Duration::from_micros(32);
 /// Enough for 4 MiB of socket buffer at 560 kbit/s.
-const ALLOWANCE_MAX: Duration = Duration::from_secs(60);
+const ALLOWANCE_MAX: Duration = Duration::from_mins(1);
 
 const INTERVAL_KEY: &str = "openconsensus-keepalive-ms";
 

@@ -24,7 +24,7 @@ pub struct RefusedCalls {
 }
 
 /// How long the latest rejection is reported.
-const REPORTED_FOR: Duration = Duration::from_secs(60);
+const REPORTED_FOR: Duration = Duration::from_mins(1);
 
 /// Reasons are truncated to this length, because the caller controls part of their text.
 const REASON_CHARS_MAX: usize = 1000;

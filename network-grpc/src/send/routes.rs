@@ -14,7 +14,7 @@ use crate::receive::undecodable::Undecodable;
 use crate::send::peer::{Lane, Peer, PeerStatus};
 
 /// A route is closed when only other routes have been used for this long.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const UNUSED_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct Routes<C: TypeConfig> {
     pub(crate) id: C::NodeId,

@@ -58,7 +58,7 @@ pub(crate) fn start(hello: Hello) -> MessagesRequest {
 }
 
 /// The timeout for each awaited condition. It allows for a busy machine.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 
 /// A short backoff, so that tests see many connection attempts.
 pub(crate) fn config() -> GrpcConfig {

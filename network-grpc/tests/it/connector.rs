@@ -91,7 +91,7 @@ async fn a_peer_without_messages_is_not_dialled_until_it_has_one() {
     let (dialer, address, began) = (Slow::default(), "two:1".to_owned(), Instant::now());
     let network = GrpcNetwork::<Blob, PostcardCodec>::with_connector(config(), dialer.clone(), 1).unwrap();
     network.send(2, Some(&address), vec![heartbeat(1), append(1, 10)]);
-    sleep(Duration::from_secs(600)).await; // paces the messages
+    sleep(Duration::from_mins(10)).await; // paces the messages
     let last = *dialer.2.lock().unwrap().last().unwrap() - began;
     assert!(last < Duration::from_secs(11), "{last:?}");
     assert_eq!(network.last_error(2), None);

@@ -36,7 +36,7 @@ use super::worker::{Worker, WorkerEvent, WorkerHandle};
 use super::write::admission::Admission;
 
 /// The host ends the start wait of its nodes. No peer can reach them before it has opened all groups.
-const UNTIL_HOST_SERVES: Duration = Duration::from_secs(24 * 3600);
+const UNTIL_HOST_SERVES: Duration = Duration::from_hours(24);
 
 /// Starts a standalone node.
 pub(crate) async fn start_standalone<C: TypeConfig>(

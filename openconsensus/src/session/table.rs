@@ -136,7 +136,7 @@ impl<C: TypeConfig> Default for Sessions<C> {
 
 impl<C: TypeConfig> Sessions<C> {
     /// A session expires after an idle hour of log time.
-    pub const IDLE: Duration = Duration::from_secs(3600);
+    pub const IDLE: Duration = Duration::from_hours(1);
 
     /// The maximum stored responses; beyond it, the least recently used session is evicted. A session holds one per
     /// open write, and at least one.

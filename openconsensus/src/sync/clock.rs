@@ -43,7 +43,7 @@ impl<R: AsyncRuntime> Clock for R {
 
 /// The time `timeout` from now. It saturates at thirty years, because a caller's `Duration::MAX` would overflow an `Instant`.
 pub(crate) fn deadline_after(clock: &dyn Clock, timeout: Duration) -> Instant {
-    const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+    const TIMEOUT_MAX: Duration = Duration::from_hours(30 * 365 * 24);
     clock.now() + timeout.min(TIMEOUT_MAX)
 }
 

@@ -21,7 +21,7 @@ use super::values::Variable;
 use crate::Program;
 use crate::process::outcome::{Exit, Failure, Result, say};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// How much longer a CA is valid than the first certificates that it signs.
 const CA_MARGIN_DAYS: u32 = 3650;
 

@@ -19,7 +19,7 @@ use crate::Profile;
 use crate::address::for_clients;
 
 /// A longer timeout, such as `Duration::MAX`, would overflow its deadline.
-pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the writes of a session.
 ///

@@ -13,7 +13,7 @@ use super::link::{Link, Time, Timing, View};
 pub(super) type LinkId = u64;
 
 /// How long calls for an unreachable leader are proxied before the client tries it again.
-const FORWARD_PERIOD: Duration = Duration::from_secs(60);
+const FORWARD_PERIOD: Duration = Duration::from_mins(1);
 /// A link in use is probed this often, so that the client learns of new members.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an unused link stays open, unless it is that of the route.

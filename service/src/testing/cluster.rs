@@ -16,7 +16,7 @@ use crate::process::outcome::{Failure, Result};
 use crate::{ClientOptions, Node, NodeBuilder, Service};
 
 /// Far above what any step needs, so that a loaded machine fails no test.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
 /// Above the ports that the golden data names, whose tests run beside others.

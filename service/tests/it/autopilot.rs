@@ -35,10 +35,7 @@ fn autopilot(voters: usize, stable_time: Duration, dead_time: Duration) -> Autop
 fn flags_give_the_policy() {
     let policy = |flags| parse(flags).unwrap().autopilot().unwrap();
     assert_eq!(policy(""), None);
-    assert_eq!(
-        policy("--autopilot 3"),
-        Some(autopilot(3, Duration::from_secs(10), Duration::from_secs(300)))
-    );
+    assert_eq!(policy("--autopilot 3"), Some(autopilot(3, Duration::from_secs(10), Duration::from_mins(5))));
     assert_eq!(
         policy("--autopilot 5 --autopilot-stable-seconds 0.5 --autopilot-dead-seconds 7"),
         Some(autopilot(5, Duration::from_millis(500), Duration::from_secs(7)))

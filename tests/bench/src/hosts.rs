@@ -14,7 +14,7 @@ use crate::Failure;
 use stores::Stores;
 
 const ELECTION_TIMEOUT_MS: u64 = 500;
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 const VALUE_BYTES: usize = 256;
 
 /// Three hosts with a `HostLog` each, stateless state machines and no snapshots. They run until their Tokio runtime is dropped.

@@ -10,7 +10,7 @@ use futures::task::AtomicWaker;
 
 use crate::disk::Notes;
 
-const LIMIT_DEFAULT: Duration = Duration::from_secs(120);
+const LIMIT_DEFAULT: Duration = Duration::from_mins(2);
 /// The watchdog counts its sleeps instead of reading the clock, so a pause of the process counts as one.
 const TICK: Duration = Duration::from_millis(100);
 

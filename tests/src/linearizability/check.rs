@@ -23,7 +23,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { steps_max: 200_000_000, configurations_max: 5_000_000, time_max: Duration::from_secs(120) }
+        Self { steps_max: 200_000_000, configurations_max: 5_000_000, time_max: Duration::from_mins(2) }
     }
 }
 

@@ -21,7 +21,7 @@ use super::runtime::SimRuntime;
 use super::uses::{InUse, Uses};
 
 /// The virtual time that a group gets to recover after a repair.
-pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
+pub(super) const RECOVERY_MAX: Duration = Duration::from_mins(1);
 
 /// An upper bound on the staleness of metrics.
 const METRICS_LATENESS_MAX: Duration = Duration::from_millis(200);

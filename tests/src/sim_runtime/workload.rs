@@ -12,7 +12,7 @@ use crate::client::Outcome;
 use crate::linearizability::{History, KvAction, KvRequest, KvResponse, Recorder};
 
 /// How long the clients may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Clients of a simulated key-value group, which record a history for the linearizability checker. Each has one request
 /// in flight at a time: a put, delete or compare-and-set through the leader, or a read on any node. Half of the reads

@@ -11,7 +11,7 @@ use std::time::Duration;
 use openconsensus_harness::{Child, eventually_blocking};
 
 /// How long a node may take to respond or exit on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Lines of code: neither blank nor a comment.
 fn lines_of_code(file: &str) -> usize {

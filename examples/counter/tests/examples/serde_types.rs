@@ -220,7 +220,7 @@ async fn every_way_to_write_waits_for_all_members_to_support_a_version() {
     stopped.shutdown().await;
     serving.shutdown().await;
     let noticed = async { while cluster.leader().schema_version().await.unwrap() != 2 {} };
-    tokio::time::timeout(std::time::Duration::from_secs(60), noticed).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_mins(1), noticed).await.unwrap();
     for error in rejections(cluster.leader(), Command::OfVersion(3)).await {
         assert!(error.to_string().contains("version 3, but the schema of node 3 is unknown"), "{error}");
     }

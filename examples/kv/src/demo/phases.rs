@@ -24,7 +24,7 @@ pub(super) const NODES: u64 = 3;
 const ADDED: u64 = NODES + 1;
 
 /// The time limit of one wait within a phase. It allows for a busy machine.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The percentage of lines imported before the first kill, and again during the kills.
 const FIRST_PERCENT: usize = 40;

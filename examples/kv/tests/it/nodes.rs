@@ -16,7 +16,7 @@ use tempfile::TempDir;
 pub(crate) const KV: &str = env!("CARGO_BIN_EXE_kv");
 
 /// The upper bound on any wait, generous enough for a busy machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Most checks start a process, so they should not run often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use crate::server::write;
 use crate::{Shard, command};
 
 /// How long the scheduler evens out small differences after `shards balance`.
-const EXACT_BALANCE_PERIOD: Duration = Duration::from_secs(60);
+const EXACT_BALANCE_PERIOD: Duration = Duration::from_mins(1);
 
 fn unknown(region: GroupId) -> String {
     format!("region {region} is not known")

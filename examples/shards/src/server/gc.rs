@@ -103,7 +103,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
 mod tests {
     use super::*;
 
-    const PERIOD: Duration = Duration::from_secs(600);
+    const PERIOD: Duration = Duration::from_mins(10);
     const TICKS: u64 = from_millis(600_000);
 
     #[test]

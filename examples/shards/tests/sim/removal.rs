@@ -37,7 +37,7 @@ fn a_wiped_voter_is_listed_as_unhealthy_until_its_replacement_votes() {
 /// The procedure in `operating.md`, by an operator who does not pause.
 async fn rebuild_in_turn(world: &World, hosts: &[u64]) {
     for host in hosts {
-        let end = world.hosts.world().elapsed() + Duration::from_secs(60);
+        let end = world.hosts.world().elapsed() + Duration::from_mins(1);
         loop {
             match world.client().removal_blockers(*host).await {
                 Ok(blockers) if blockers.is_empty() => break,

@@ -63,7 +63,7 @@ async fn a_value_that_takes_seconds_to_transfer_can_be_written_and_read() {
     let shape = Shape { per_byte: Duration::from_secs(1) / 400_000, backpressure: true, ..Shape::default() };
     let link = Proxy::shaped(&address, shape).await.unwrap();
     let transport = Grpc::new(None).via([(address.clone(), link.address.clone())].into());
-    let client = transport.client(vec![address]).with_timeout(Duration::from_secs(60));
+    let client = transport.client(vec![address]).with_timeout(Duration::from_mins(1));
     let value = Some(vec![7; 900_000]);
     client.put(b"k", value.clone()).await.unwrap();
     assert!(client.get(b"k").await.unwrap() == value);

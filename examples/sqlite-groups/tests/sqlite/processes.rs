@@ -55,7 +55,7 @@ impl Hosts {
     fn call(&mut self, id: u64, line: &str) -> String {
         let host = self.running.get_mut(&id).unwrap();
         host.write_line(line).unwrap();
-        host.read_line(Duration::from_secs(60)).unwrap().expect("the host runs")
+        host.read_line(Duration::from_mins(1)).unwrap().expect("the host runs")
     }
 
     /// Repeats a command until it has the `expected` response.

@@ -18,7 +18,7 @@ const EXISTING: &str = "CREATE TABLE pairs (key TEXT PRIMARY KEY, value TEXT, ve
     INSERT INTO pairs VALUES ('key', 'old', 7)";
 
 fn response(node: &mut Child) -> String {
-    node.read_line(Duration::from_secs(60)).unwrap().expect("the node runs")
+    node.read_line(Duration::from_mins(1)).unwrap().expect("the node runs")
 }
 
 fn call(node: &mut Child, line: &str) -> String {
@@ -102,7 +102,7 @@ fn an_imported_database_reaches_new_nodes_and_outlives_the_first() {
     assert_eq!(get(&mut nodes[1]), "old, version 7");
     assert_eq!(call(&mut nodes[2], "put key new"), "version 8");
     nodes[2].close_stdin();
-    assert!(nodes[2].wait(Duration::from_secs(60)).unwrap().success());
+    assert!(nodes[2].wait(Duration::from_mins(1)).unwrap().success());
 }
 
 /// After `init`, only this node would have the rows.
@@ -142,7 +142,7 @@ fn a_leader_whose_followers_have_stopped_exits_cleanly() {
     assert_eq!(call(&mut nodes[0], &format!("add 2 {}", addresses[1])), "node 2 votes");
     for node in nodes.iter_mut().rev() {
         node.close_stdin();
-        assert!(node.wait(Duration::from_secs(60)).unwrap().success());
+        assert!(node.wait(Duration::from_mins(1)).unwrap().success());
     }
 }
 

@@ -348,7 +348,7 @@ fn no_log_writes_after_shutdown() {
         .message(term + 5, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let received = node.runtime.run_until(node.raft.receive(2, vec![message])).expect("the call completes");
     assert_eq!(received, Err(Fatal::Stopped));
-    node.runtime.advance(Duration::from_secs(60));
+    node.runtime.advance(Duration::from_mins(1));
     node.runtime.run();
     assert_eq!(node.log.calls(), calls);
     assert_eq!((node.runtime.tasks(), node.log.owners()), (0, 1), "the store was dropped");

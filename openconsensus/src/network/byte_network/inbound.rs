@@ -27,7 +27,7 @@ pub(super) const LANES_MAX: usize = 8192;
 const PRECEDING_MAX: u64 = 64;
 
 /// Unused lanes and addresses are forgotten after one to two of these.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 
 pub(super) struct Inbound<C: TypeConfig> {
     clock: Arc<dyn Executor>,

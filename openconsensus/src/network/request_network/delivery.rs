@@ -24,7 +24,7 @@ use super::timeout::Timeout;
 use super::window::{BYTES_MIN, Window};
 
 /// A lane without messages for this long is removed. Its peer may have left the cluster.
-pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
+pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// How often a message that cannot be split must fail, between smaller ones that arrive, to count as too
 /// large.

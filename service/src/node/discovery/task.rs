@@ -24,7 +24,7 @@ use crate::store::Untyped;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// How often an unchanged reason to wait is logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// One run of a node that has expected addresses.
 pub(in crate::node) struct Task {

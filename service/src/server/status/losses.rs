@@ -120,7 +120,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn leader_says_what_a_replacement_waits_for_and_what_a_loss_would_do_meanwhile() {
         let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
-        let (leader, wait) = (cluster.raft(1), Duration::from_secs(60));
+        let (leader, wait) = (cluster.raft(1), Duration::from_mins(1));
         leader.write(put("k", "v")).await.unwrap();
         leader
             .wait(wait)

@@ -12,7 +12,7 @@ use openconsensus_service::autopilot::{Decision, Status, View};
 use super::oracle::staying;
 
 const STABLE: Status = Status::Healthy(Duration::from_secs(10));
-const DEAD: Status = Status::Down(Duration::from_secs(300));
+const DEAD: Status = Status::Down(Duration::from_mins(5));
 
 #[derive(Clone, Debug)]
 pub(super) struct Layout {

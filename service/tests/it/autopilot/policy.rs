@@ -9,7 +9,7 @@ use openconsensus_service::autopilot::{Decision, Status, View};
 const STABLE: Status = Status::Healthy(Duration::from_secs(10));
 const UNSTABLE: Status = Status::Healthy(Duration::from_millis(9_999));
 const DOWN: Status = Status::Down(Duration::from_millis(299_999));
-const DEAD: Status = Status::Down(Duration::from_secs(300));
+const DEAD: Status = Status::Down(Duration::from_mins(5));
 const STATUSES: [Status; 5] = [DOWN, STABLE, DEAD, Status::Sick, UNSTABLE];
 
 /// Members with the ids 1, 2, and so on.
@@ -161,7 +161,7 @@ fn tolerance_check_rejects_harmful_voters() {
 
 #[test]
 fn longest_dead_voter_is_replaced_by_the_longest_stable_learner() {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let view = view(&[STABLE, STABLE, STABLE, DEAD, Status::Down(hour)], &[STABLE, Status::Healthy(hour)]);
     assert_eq!(Autopilot::new(5).unwrap().decide(&view), Some(Decision::Replace { voter: 5, learner: 7 }));
 }

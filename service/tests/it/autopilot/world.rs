@@ -20,7 +20,7 @@ use super::oracle::{DEAD_TIME, Oracle, STABLE_TIME};
 const STEP: Duration = Duration::from_millis(40);
 const STEPS_PER_WRITE: u64 = 10;
 /// Far more than an election and the longest chain of repairs.
-const CONVERGENCE_TIME_MAX: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIME_MAX: Duration = Duration::from_mins(1);
 
 pub(super) struct World {
     pub(super) cluster: Cluster,

@@ -70,7 +70,7 @@ fn work_until_killed(dir: &Path) {
     let mut acknowledged = 0;
     println!("\nstep {acknowledged}");
     let (mut machine, begun) = (open(&dir.join("node")), Instant::now());
-    while begun.elapsed() < Duration::from_secs(60) {
+    while begun.elapsed() < Duration::from_mins(1) {
         println!("step {acknowledged}");
         let end = last(&mut machine) + 50;
         match fastrand::u8(..3) {
@@ -96,7 +96,7 @@ fn run_and_kill(dir: &Path, steps: usize) -> u64 {
         let mut acks = lines.filter_map(|line| line.ok()?.strip_prefix("step ")?.parse::<u64>().ok());
         acks.try_for_each(|ack| sender.send(ack))
     });
-    let seen: Vec<_> = (0..steps).map_while(|_| acks.recv_timeout(Duration::from_secs(60)).ok()).collect();
+    let seen: Vec<_> = (0..steps).map_while(|_| acks.recv_timeout(Duration::from_mins(1)).ok()).collect();
     std::thread::sleep(Duration::from_micros(fastrand::u64(..30_000))); // paces the kill
     let ended = child.try_wait().unwrap();
     child.kill().unwrap();

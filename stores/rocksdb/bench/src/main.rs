@@ -27,7 +27,7 @@ use tokio::runtime::Runtime;
 use rows::{CONFIGURED_MIB, ROW_BYTES, Rows};
 
 const CLUSTER: &str = "bench";
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_mins(10);
 const EXTRA_MIB_MAX: u64 = 256;
 /// The follower in which the clients run. It is never killed.
 const WRITER: u64 = 2;

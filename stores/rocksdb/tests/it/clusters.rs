@@ -9,7 +9,7 @@ use openconsensus_tests::MemNetwork;
 
 use crate::*;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 
 struct Cluster {
     network: MemNetwork<Types>,

@@ -17,7 +17,7 @@ use queue::{Command, Jobs};
 
 use crate::{BoxError, Identity, MessagePackCodec, Path, StateReader, at_most, temp};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_mins(2);
 const PAUSE: Duration = Duration::from_millis(50);
 const WORKERS: u32 = 8;
 

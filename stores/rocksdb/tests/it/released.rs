@@ -14,7 +14,7 @@ use rocksdb::{
 
 use crate::*;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 /// Each directory has the commands `0..WRITES`.
 const WRITES: u64 = 100;
 

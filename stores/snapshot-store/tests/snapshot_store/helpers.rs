@@ -14,7 +14,7 @@ use openconsensus_tests::directory;
 pub(crate) use openconsensus_tests::directory::Image;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Map(pub(crate) HashMap<String, String>);

@@ -276,7 +276,7 @@ fn purged_entries_do_not_count_as_live() {
         block_on(group.purge(LogId::new(1, 49))).unwrap();
     }
     let mut busy = block_on(log.group(40)).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     for index in 1.. {
         let segments = disk.names().len();
         if segments < 10 {

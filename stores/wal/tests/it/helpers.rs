@@ -114,7 +114,7 @@ pub(crate) fn within_a_minute<T: Send + 'static>(what: &str, work: impl FnOnce()
     let thread = std::thread::spawn(move || {
         let _ = sender.send(work());
     });
-    match receiver.recv_timeout(Duration::from_secs(60)) {
+    match receiver.recv_timeout(Duration::from_mins(1)) {
         Ok(result) => result,
         Err(RecvTimeoutError::Timeout) => panic!("{what} did not finish within a minute"),
         Err(RecvTimeoutError::Disconnected) => match thread.join() {

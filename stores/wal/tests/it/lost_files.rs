@@ -225,7 +225,7 @@ fn idle_log_reports_a_lost_segment() {
     for _ in 0..2 {
         let (report, reported) = mpsc::channel();
         log.on_lost_files(move |error| report.send(error).unwrap());
-        assert!(reported.recv_timeout(Duration::from_secs(60)).unwrap().to_string().contains(&name(1)));
+        assert!(reported.recv_timeout(Duration::from_mins(1)).unwrap().to_string().contains(&name(1)));
     }
     vote(&mut log).unwrap_err();
 }

@@ -36,7 +36,7 @@ fn on_smol() -> Report {
 }
 
 fn simulated() -> Report {
-    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
+    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_mins(1));
     let world = sim.world();
     let factory = || world.process("node", NodeClock::exact());
     sim.run(async {

@@ -20,7 +20,7 @@ use openconsensus_tests::{ClusterOptions, MemNetwork, put};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A row, or the whole state of the snapshot store.
 trait Profile: snapshot_store::State<Command = Command, Response = Response> + DeserializeOwned + Debug {

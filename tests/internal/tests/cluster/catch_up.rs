@@ -32,7 +32,7 @@ fn watch_tail(mut metrics: MetricsWatch<Kv>) -> tokio::task::JoinHandle<u64> {
 /// Waits until `id` has applied the current commit index of `leader`.
 async fn caught_up(cluster: &Cluster, id: u64, leader: u64) {
     let goal = cluster.metrics(leader).committed;
-    eventually_within(Duration::from_secs(60), "a follower to catch up", || {
+    eventually_within(Duration::from_mins(1), "a follower to catch up", || {
         let applied = cluster.metrics(id).applied.index;
         if goal <= applied { Ok(()) } else { Err((applied, goal, cluster.clone())) }
     })
@@ -107,7 +107,7 @@ async fn watch_learner_reports_progress_until_promotable() {
     let cluster = Cluster::of_voters(1, options(|config| config.tuning.promotion_lag_entries_max = 5)).await;
     write_bulk(&cluster, 1, "k", 500).await;
     let raft = cluster.raft(1);
-    let long = Duration::from_secs(60);
+    let long = Duration::from_mins(1);
     let unknown = raft.wait_for_learner(2, long).await.unwrap_err();
     assert_eq!(unknown, ChangeMembershipError::UnknownNode { id: 2, members: [1].into() });
     // The learner responds, but cannot store entries.
@@ -147,7 +147,7 @@ async fn wait_for_learner_fails_when_learner_is_removed() {
     raft.add_learner(2, Cluster::address(2), None).await.unwrap();
     let waiting = {
         let raft = raft.clone();
-        tokio::spawn(async move { raft.wait_for_learner(2, Duration::from_secs(60)).await })
+        tokio::spawn(async move { raft.wait_for_learner(2, Duration::from_mins(1)).await })
     };
     tokio::task::yield_now().await;
     raft.change_membership(MembershipChange::Remove([2].into()), None).await.unwrap();

@@ -23,7 +23,7 @@ const NODES: u64 = 5;
 const DURATION: Duration = Duration::from_secs(5);
 
 /// The timeout of a whole run.
-const DURATION_MAX: Duration = Duration::from_secs(60);
+const DURATION_MAX: Duration = Duration::from_mins(1);
 
 /// On a panic, prints the steps taken and the command that repeats the run.
 #[derive(Clone)]

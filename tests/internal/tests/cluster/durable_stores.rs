@@ -21,7 +21,7 @@ use openconsensus_wal::WalLog;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 type Rows = BTreeMap<String, Vec<u8>>;

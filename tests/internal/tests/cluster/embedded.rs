@@ -19,7 +19,7 @@ use openconsensus_memstore::kv::Kv;
 use openconsensus_memstore::{KvDisk, MemLog, MemStateMachine};
 use openconsensus_tests::put;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Servers reject larger requests.
 const REQUEST_BYTES_MAX: u64 = 4 << 10;

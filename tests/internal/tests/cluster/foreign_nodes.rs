@@ -16,7 +16,7 @@ use openconsensus_memstore::{MemLog, MemStateMachine};
 use openconsensus_tests::{ClusterOptions, put};
 use tokio::sync::mpsc;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The sender's id, its reply address and its messages.
 type Request = (u64, String, Vec<Message<Kv>>);

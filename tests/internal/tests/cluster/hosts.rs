@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::run_for_ms;
 
 const GROUPS: GroupId = 100;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Hosts 1 to 3 on one network, each with its stores.
 struct Hosts {

@@ -45,7 +45,7 @@ async fn nodes_join_concurrently_while_the_leader_fails_at_any_step() {
         let failure = async {
             // Just after the leader has appended one of the two additions or promotions.
             let (raft, index) = (cluster.raft(leader), membership_entry(&cluster, leader).index + seed % 4);
-            let wait = raft.wait(Duration::from_secs(60));
+            let wait = raft.wait(Duration::from_mins(1));
             wait.until("the step", |metrics| index < metrics.membership.log_id.index).await.unwrap();
             match seed / 4 {
                 0 => cluster.crash(leader).await,

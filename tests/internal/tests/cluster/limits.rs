@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::{options, run_for_ms};
 
 /// A timeout that only a hung operation reaches.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 /// Stalls the followers' logs. Nothing commits any more, but heartbeats continue.
 fn stall_followers(cluster: &Cluster, leader: u64) {

@@ -11,7 +11,7 @@ use openconsensus_tests::{Cluster, ClusterOptions, Load, eventually, put};
 use crate::{membership_entry, options, other_than, run_clock, run_for_ms, write_bulk};
 
 /// The timeout for a learner to catch up.
-const LONG: Option<Duration> = Some(Duration::from_secs(60));
+const LONG: Option<Duration> = Some(Duration::from_mins(1));
 
 fn voters_of(cluster: &Cluster, id: u64) -> Vec<u64> {
     cluster.metrics(id).membership.membership.voters().iter().copied().collect()
@@ -165,7 +165,7 @@ async fn leader_removes_itself_and_transfers_leadership() {
     let new = cluster.leader_among(&remaining).await;
     wait_for_voters(&cluster, new, &remaining).await;
     // The removed leader learns its successor, so that it can redirect its clients.
-    let wait = cluster.raft(old).wait(Duration::from_secs(60));
+    let wait = cluster.raft(old).wait(Duration::from_mins(1));
     wait.until("the new leader", |metrics| metrics.leader == Some(new)).await.unwrap();
     let metrics = cluster.metrics(old);
     assert_eq!((metrics.role, metrics.standing), (RoleName::Follower, Standing::Removed));
@@ -289,7 +289,7 @@ async fn node_removed_while_down_learns_it_and_cannot_rejoin() {
     change(&cluster, MembershipChange::Remove([offline].into())).await;
     cluster.client().must_write(put("k", "v")).await;
     let raft = cluster.start(offline).await;
-    let wait = raft.wait(Duration::from_secs(60));
+    let wait = raft.wait(Duration::from_mins(1));
     wait.until("its removal", |metrics| metrics.standing == Standing::Removed).await.unwrap();
     assert_eq!(raft.metrics().latest().role, RoleName::Follower);
     let leader = cluster.raft(cluster.leader().await);
@@ -370,9 +370,9 @@ async fn followers_forward_membership_changes() {
         Ok(added),
         "add_learner must be idempotent"
     );
-    cluster.raft(leader).wait_for_learner(4, Duration::from_secs(60)).await.unwrap();
+    cluster.raft(leader).wait_for_learner(4, Duration::from_mins(1)).await.unwrap();
     other.promote([4]).await.unwrap();
-    follower.replace(leader, 5, Cluster::address(5), Duration::from_secs(60)).await.unwrap();
+    follower.replace(leader, 5, Cluster::address(5), Duration::from_mins(1)).await.unwrap();
     let voters: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
     assert_eq!(voters_of(&cluster, follower.id()), voters);
 }

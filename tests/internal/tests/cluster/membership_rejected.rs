@@ -77,7 +77,7 @@ async fn rejects_empty_change() {
 #[tokio::test(start_paused = true)]
 async fn repeated_change_succeeds_without_a_new_entry() {
     let cluster = Cluster::of_voters(3, options(|config| config.forward_writes = true)).await;
-    let (leader, wait) = (cluster.leader().await, Some(Duration::from_secs(60)));
+    let (leader, wait) = (cluster.leader().await, Some(Duration::from_mins(1)));
     let nodes = |ids: &[u64]| ids.iter().map(|id| (*id, Cluster::address(*id))).collect();
     cluster.start(4).await;
     let added = cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
@@ -116,7 +116,7 @@ async fn rejects_promotion_of_lagging_learner() {
         Cluster::of_voters(3, options(|config| config.tuning.promotion_lag_entries_max = 100)).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
-    let wait = Some(Duration::from_secs(60));
+    let wait = Some(Duration::from_mins(1));
     cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
     // The learner's disk stalls, but it still responds to heartbeats.
     cluster.log_faults(4).stall();
@@ -144,7 +144,7 @@ async fn rejects_learner_that_lost_its_data() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     let leader = cluster.leader().await;
     cluster.start(4).await;
-    let wait = Some(Duration::from_secs(60));
+    let wait = Some(Duration::from_mins(1));
     cluster.raft(leader).add_learner(4, Cluster::address(4), wait).await.unwrap();
     cluster.crash(4).await;
     cluster.wipe(4);

@@ -41,7 +41,7 @@ async fn reads_wait_only_for_their_freshness() {
     let leader = cluster.leader().await;
     let follower = other_than(&cluster, leader);
     let raft = cluster.raft(follower);
-    let recent = Freshness::Within(Duration::from_secs(60));
+    let recent = Freshness::Within(Duration::from_mins(1));
     cluster.raft(leader).write(put("k", "v")).await.unwrap();
     let first = raft.read_with(recent).await.unwrap();
     let written = cluster.raft(leader).read().await.unwrap();

@@ -19,7 +19,7 @@ async fn set_voters(cluster: &Cluster, leader: u64, voters: &[u64]) {
     let nodes: BTreeMap<u64, String> = ids.iter().map(|id| (*id, Cluster::address(*id))).collect();
     let change = MembershipChange::Set { voters: ids.clone(), nodes };
     cluster.raft(leader).change_membership(change, None).await.unwrap();
-    let wait = cluster.raft(leader).wait(Duration::from_secs(60));
+    let wait = cluster.raft(leader).wait(Duration::from_mins(1));
     wait.until("all members to be voters", |metrics| *metrics.membership.membership.voters() == ids)
         .await
         .unwrap();

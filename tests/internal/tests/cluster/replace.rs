@@ -9,7 +9,7 @@ use openconsensus_tests::{Cluster, ClusterOptions, put};
 use crate::{other_than, run_for_ms};
 
 /// A timeout that only a hung operation reaches.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 /// Asks the current leader to replace `old` with `new`. Retries after errors which guarantee that nothing changed.
 async fn replace(

@@ -16,7 +16,7 @@ use openconsensus_redb::{self as redb, BoxError, Identity, RedbGroups};
 use openconsensus_tests::MemNetwork;
 use openconsensus_wal::WalOptions;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Types;

@@ -50,7 +50,7 @@ fn smol_conforms() {
 #[test]
 fn simulator_conforms_with_exact_and_skewed_clocks() {
     for seed in 1..=5 {
-        let sim = Sim::new(seed).with_deadlock_timeout(Duration::from_secs(60));
+        let sim = Sim::new(seed).with_deadlock_timeout(Duration::from_mins(1));
         let world = sim.world();
         let skewed = || NodeClock { early_share: 0.0, ..NodeClock::skewed(&mut world.generator()) };
         sim.run(check_runtime_within(|| world.process("node", NodeClock::exact()), exact()))
@@ -63,7 +63,7 @@ fn simulator_conforms_with_exact_and_skewed_clocks() {
 #[tokio::test(start_paused = true)]
 async fn wall_clock_follows_paused_tokio_time() {
     let before = TokioRuntime.wall_clock();
-    tokio::time::advance(Duration::from_secs(3_600)).await;
+    tokio::time::advance(Duration::from_hours(1)).await;
     let minutes = TokioRuntime.wall_clock().duration_since(before).unwrap().as_secs_f64() / 60.0;
     assert!((minutes - 60.0).abs() < 1.0, "{minutes}");
 }

@@ -22,7 +22,7 @@ async fn transfers_to_named_target() {
 async fn any_member_forwards_transfer_request() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
     cluster.start(4).await;
-    let wait = Some(std::time::Duration::from_secs(60));
+    let wait = Some(std::time::Duration::from_mins(1));
     cluster.raft(cluster.leader().await).add_learner(4, Cluster::address(4), wait).await.unwrap();
     for (via, target) in [(4, 2), (1, 3), (3, 1), (2, 2), (4, 3), (1, 1)] {
         assert_eq!(
@@ -30,7 +30,7 @@ async fn any_member_forwards_transfer_request() {
             Ok(target),
             "requested at node {via}"
         );
-        let role = cluster.raft(target).wait(std::time::Duration::from_secs(60));
+        let role = cluster.raft(target).wait(std::time::Duration::from_mins(1));
         role.until("the target to lead", |metrics| metrics.role == RoleName::Leader).await.unwrap();
     }
     let old = cluster.leader().await;
@@ -159,7 +159,7 @@ async fn transfer_to_non_voter_is_rejected() {
     let error = raft.transfer_leadership(Some(9)).await.unwrap_err();
     assert_eq!(error, TransferError::NotAVoter { target: 9, voters: [1, 2, 3].into() });
     cluster.start(4).await;
-    let wait = Some(std::time::Duration::from_secs(60));
+    let wait = Some(std::time::Duration::from_mins(1));
     raft.add_learner(4, Cluster::address(4), wait).await.unwrap();
     let error = raft.transfer_leadership(Some(4)).await.unwrap_err();
     assert!(matches!(error, TransferError::NotAVoter { target: 4, .. }), "{error}");

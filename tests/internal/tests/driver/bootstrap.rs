@@ -28,7 +28,7 @@ async fn assert_one_cluster(cluster: &SimCluster<KvApplication>) {
     let all = BTreeSet::from_iter(cluster.running());
     let membership = |id: &u64| cluster.metrics(*id).membership.membership.clone();
     let all_vote = || all.iter().all(|id| *membership(id).voters() == all).then_some(());
-    cluster.until(Duration::from_secs(60), "all nodes to vote", all_vote).await;
+    cluster.until(Duration::from_mins(1), "all nodes to vote", all_vote).await;
     cluster.converge().await;
     assert!(all.iter().all(|id| membership(id) == membership(&1) && cluster.raft(*id).is_initialized()));
 }

@@ -20,7 +20,7 @@ use openconsensus_tests::sim_runtime::{
 };
 use openconsensus_tests::{LinkFaults, StateKind, put};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// A non-deterministic application. A put to the key "skew" stores a wrong value on the nodes that the value lists. The
 /// key "digest" holds per-node digest faults, such as "hang 3".

@@ -73,9 +73,9 @@ fn time_jumps_to_next_timer_only_when_idle() {
             receiver.await.unwrap();
         }
         assert_eq!(world.now(), begin);
-        world.sleep_until(begin + Duration::from_secs(3600)).await;
-        assert_eq!(world.now(), begin + Duration::from_secs(3600));
-        assert_eq!(sim.elapsed(), Duration::from_secs(3600));
+        world.sleep_until(begin + Duration::from_hours(1)).await;
+        assert_eq!(world.now(), begin + Duration::from_hours(1));
+        assert_eq!(sim.elapsed(), Duration::from_hours(1));
     });
 }
 
@@ -219,7 +219,7 @@ fn deadlock_and_livelock_are_reported() {
 
 #[test]
 fn slow_thread_is_not_a_deadlock_within_the_timeout() {
-    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
+    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_mins(1));
     let (wake, woken) = oneshot::channel();
     let thread = std::thread::spawn(move || {
         std::thread::sleep(ms(1000)); // paces: longer than the default timeout

@@ -19,7 +19,7 @@ use openconsensus_tests::{FaultyLog, FaultyStateMachine, Outcome, StateKind, put
 type Cluster = SimCluster<KvApplication>;
 
 const IMPORTED: [&str; 3] = ["a", "b", "c"];
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn imported_cluster_grows_under_faults_and_loses_nothing() {

@@ -43,7 +43,7 @@ fn job_writes_through_an_overload() {
                 world.let_pass(PAUSE).await;
             };
             while pauses.get() == 0 {
-                assert!(world.elapsed() < Duration::from_secs(60), "the job never got `Busy`");
+                assert!(world.elapsed() < Duration::from_mins(1), "the job never got `Busy`");
                 listing::write_as_leader(&leader, term, &put("job", "v"), &pause).await.unwrap();
             }
             is_done.set(true);

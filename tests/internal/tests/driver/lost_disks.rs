@@ -6,7 +6,7 @@ use openconsensus::{MembershipChange, RoleName};
 use openconsensus_tests::sim_runtime::{KvApplication, SimApplication, SimCluster, SimOptions, for_seeds};
 use openconsensus_tests::{StateKind, put};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// One follower lacks the committed entries, the leader is down, and the only other node that had them restarts empty.
 /// The two must not elect a leader.

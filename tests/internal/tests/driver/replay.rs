@@ -15,7 +15,7 @@ use openconsensus_memstore::{KvReader, MemLog, MemStateMachine};
 use openconsensus_tests::sim_runtime::{KvApplication, Sim, SimApplication, SimCluster, SimOptions};
 use openconsensus_tests::{MemNetwork, StateKind, put};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Builds {
@@ -322,7 +322,7 @@ fn state_that_is_stored_once_builds_one_snapshot_for_an_empty_node_that_goes_dow
         let builds = || cluster.metrics(1).counters.snapshots_built;
         cluster.until(HOUR, "a build", || (0 < builds()).then_some(())).await;
         cluster.kill(2);
-        sim.world().let_pass(Duration::from_secs(60)).await;
+        sim.world().let_pass(Duration::from_mins(1)).await;
         assert_eq!(builds(), 1);
         assert_eq!(applied_after_start(&cluster, 2, 10).await, 0);
     });

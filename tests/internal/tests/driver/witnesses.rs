@@ -15,7 +15,7 @@ use openconsensus_tests::sim_runtime::{
 };
 use openconsensus_tests::{Outcome, StateKind, put};
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 type Machine = OrWitness<Kv, MemStateMachine>;
 

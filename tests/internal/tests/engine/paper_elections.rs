@@ -112,7 +112,7 @@ fn section_5_2_election_timeouts_are_randomized() {
             cluster.lose_all();
             timeouts.insert(cluster.now - started);
         }
-        cluster.now = started + Duration::from_secs(60);
+        cluster.now = started + Duration::from_mins(1);
         cluster.step(id, Input::Timeout);
         cluster.lose_all();
     }

@@ -267,7 +267,7 @@ fn detects_stolen_vote_with_minimal_trace() {
     let expected = ["no quorum", "lead", "committed when it was asked for"];
     assert!(expected.iter().any(|part| message(&run).contains(part)), "{}", message(&run));
     // The result is minimal only if the search does not exhaust its budget.
-    let story = Story::of(&run, Effort { replays_max: 20_000, time_max: Duration::from_secs(120) });
+    let story = Story::of(&run, Effort { replays_max: 20_000, time_max: Duration::from_mins(2) });
     assert!(story.trace.contains("vote Normal granted"), "{}", story.trace);
     let minimal = &story.minimised.run;
     assert!(minimal.events.len() < run.events.len() / 2, "{}", story.summary);

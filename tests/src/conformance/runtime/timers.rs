@@ -18,7 +18,7 @@ use super::{Subject, within};
 const STEP: Duration = Duration::from_millis(10);
 
 /// A deadline that no check waits for.
-const FAR: Duration = Duration::from_secs(3600);
+const FAR: Duration = Duration::from_hours(1);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

@@ -12,7 +12,7 @@ use crate::sim_runtime::campaign::{Group, LARGE_KEY, RankedKv, Site};
 use crate::sim_runtime::hosts::lock;
 
 /// Longer than any run, so that it hides no missing response.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
+const WRITE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// All nodes apply one log, which the group's oracle checks. So the calls are linearizable if each takes effect at an index that is at
 /// least that of every call which has ended before it began.

@@ -20,8 +20,8 @@ pub(crate) struct Tests {
 }
 
 impl Tests {
-    pub(crate) const DEFAULT: Self = Self { are_ignored: false, timeout: Duration::from_secs(180) };
-    pub(crate) const IGNORED: Self = Self { are_ignored: true, timeout: Duration::from_secs(900) };
+    pub(crate) const DEFAULT: Self = Self { are_ignored: false, timeout: Duration::from_mins(3) };
+    pub(crate) const IGNORED: Self = Self { are_ignored: true, timeout: Duration::from_mins(15) };
 }
 
 /// The result of running tests on a mutant.

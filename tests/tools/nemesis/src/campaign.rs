@@ -21,7 +21,7 @@ const NODES: u64 = 5;
 const WITNESS: u64 = 3;
 
 /// How long the store may take to serve, or to converge, once all faults are healed.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The pause between healing and the next fault. It is sometimes too short for the cluster to recover fully.
 const PAUSE_MS: std::ops::Range<u64> = 0..600;

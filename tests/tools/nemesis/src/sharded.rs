@@ -29,7 +29,7 @@ mod operator;
 /// The timeout of a request to the placement driver (`DIRECTORY`) while faults are active.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long a host stays drained. In less time, few of its regions would move.
 const DRAINED_FOR: Duration = Duration::from_secs(10);

@@ -112,7 +112,7 @@ fn run(seed: u64) -> Trace {
     align_task_ids();
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
-        .simulation_duration(Duration::from_secs(60))
+        .simulation_duration(Duration::from_mins(1))
         .max_message_latency(Duration::from_millis(10))
         .build();
     let runtime = Seeded(Arc::new(Mutex::new(fastrand::Rng::with_seed(seed))));
@@ -126,7 +126,7 @@ fn run(seed: u64) -> Trace {
         let goal = trace.lock().unwrap().writes + 10;
         while trace.lock().unwrap().writes < goal {
             sim.step().unwrap();
-            assert!(sim.elapsed() < Duration::from_secs(60), "seed {seed}: writes have stopped");
+            assert!(sim.elapsed() < Duration::from_mins(1), "seed {seed}: writes have stopped");
         }
     };
     for id in 1..=3 {

@@ -214,7 +214,7 @@ async fn run(fault: Fault) -> RunResult {
             tokio::time::sleep(Duration::from_millis(5)).await; // paces the polling
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), enough).await.expect("too few requests");
+    tokio::time::timeout(Duration::from_mins(1), enough).await.expect("too few requests");
     let batches_resent = figures.batches_resent;
     let figures = load.stop().await.unwrap();
 

@@ -50,7 +50,7 @@ fn a_write_is_not_resent_when_gc_may_have_removed_its_first_copy() {
 fn a_write_outlasts_an_outage_that_is_shorter_than_its_timeout() {
     async fn run(sim: &Sim) {
         let (world, cluster) = Cluster::start(sim).await;
-        let (hasty, patient) = (world.client(), world.client().with_timeout(Duration::from_secs(60)));
+        let (hasty, patient) = (world.client(), world.client().with_timeout(Duration::from_mins(1)));
         world.cut_clients(&[1]);
         let heal = async {
             cluster.runtime.let_pass(Duration::from_secs(30)).await;

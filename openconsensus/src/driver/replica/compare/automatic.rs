@@ -17,7 +17,7 @@ use crate::sync::Reasons;
 use crate::types::TypeConfig;
 
 /// How long members may take to catch up and compute their digests, unless the interval is longer.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 impl<C: TypeConfig> Replica<C> {
     /// Bytes can differ although values are equal, so only a digest of values has a default.

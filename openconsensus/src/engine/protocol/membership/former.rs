@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::types::{Index, Membership, StoreId, TypeConfig};
 
 /// A record beyond the limit stays for this long, unless the limit's number of members are known to have left later.
-const UNORDERED_KEPT_FOR: Duration = Duration::from_secs(600);
+const UNORDERED_KEPT_FOR: Duration = Duration::from_mins(10);
 
 /// The former members of the committed membership, in the order in which this node has seen them leave.
 #[derive(Clone, Debug, Default)]

@@ -15,7 +15,7 @@ use crate::corruption::{assert_corrupt, flip, uncached};
 use crate::helpers::{copy_of, files_of, numbered};
 
 const RUNS: TableDefinition<'static, (), u64> = TableDefinition::new("runs");
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Counts the batches of each group. Blocks the writer in group 0, and fails in three different ways in groups 2, 4 and
 /// 6.

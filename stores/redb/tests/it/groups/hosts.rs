@@ -12,7 +12,7 @@ use openconsensus_tests::{ClusterOptions, MemNetwork, eventually};
 use super::*;
 use crate::helpers::copy_of;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 async fn start(
     dir: &TempDir,

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::stalling::Stalling;
 
 const VALUE_BYTES: usize = 256;
-const FAILOVER_MAX: Duration = Duration::from_secs(60);
+const FAILOVER_MAX: Duration = Duration::from_mins(1);
 
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -109,7 +109,7 @@ async fn bootstrap(host: &Host<Kv>, groups: u64, nodes: &BTreeMap<u64, String>) 
 
 async fn wait_until_quiesced(host: &Host<Kv>) -> Result<u64, Failure> {
     for (_, raft) in host.nodes() {
-        raft.wait(Duration::from_secs(120)).until("quiescence", |metrics| metrics.is_resting).await?;
+        raft.wait(Duration::from_mins(2)).until("quiescence", |metrics| metrics.is_resting).await?;
     }
     Ok(0)
 }

@@ -18,7 +18,7 @@ use super::machine::Table;
 use super::network::{Net, Switch};
 
 /// The timeout of every wait. Only a failed run reaches it.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The log store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]

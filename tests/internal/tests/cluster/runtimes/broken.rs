@@ -96,7 +96,7 @@ impl AsyncRuntime for BrokenRuntime {
         let timers = self.timers.clone();
         let later = match self.fault {
             Fault::TimersNeverResolve => never(),
-            Fault::TimersAreLate => timer(deadline + Duration::from_secs(3600)),
+            Fault::TimersAreLate => timer(deadline + Duration::from_hours(1)),
             Fault::TimersResolveAtOnce => Either::Right(Either::Right(ready(()))),
             Fault::PastTimersNeverResolve if deadline <= self.inner.now() => never(),
             Fault::OneTimerAtATime if timers.load(Ordering::SeqCst) != 0 => never(),
@@ -171,7 +171,7 @@ async fn without_yields(task: impl Future<Output = ()>) {
 
 /// The names of the checks that a runtime with `fault` fails.
 fn failed(fault: Fault) -> Vec<&'static str> {
-    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_secs(60));
+    let sim = Sim::new(1).with_deadlock_timeout(Duration::from_mins(1));
     let world = sim.world();
     let factory = || {
         let inner = world.process("node", NodeClock::exact());

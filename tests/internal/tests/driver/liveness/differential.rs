@@ -18,7 +18,7 @@ use depositions::Depositions;
 const GROUPS: GroupId = 4;
 
 /// A group that has not recovered this long after the repair has an outage.
-const OUTAGE: Duration = Duration::from_secs(60);
+const OUTAGE: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy, Debug)]
 enum Action {

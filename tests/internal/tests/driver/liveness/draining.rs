@@ -161,7 +161,7 @@ fn drain_passes_a_group_whose_open_hangs() {
         let host = fleet.host(1);
         host.get(1).unwrap().shutdown().await;
         fleet.disks[&1].lock().replicas.get_mut(&1).unwrap().count.start_time =
-            Some((Duration::from_secs(3600), fleet.world.any()));
+            Some((Duration::from_hours(1), fleet.world.any()));
         fleet.cancel_after(TIMEOUT, "open", host.open(1, 1)).await;
         let left = fleet.within(TIMEOUT * 20, "the drain", host.drain(1, TIMEOUT, |_, _| Some((4, 0)))).await;
         assert_eq!(left.into_keys().collect::<BTreeSet<_>>(), [1].into());

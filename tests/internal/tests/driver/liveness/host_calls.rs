@@ -101,7 +101,7 @@ async fn prepare(fleet: &Fleet, state: State) {
         State::Hung => {
             fleet.replica(1, 4).unwrap().log_faults.stall();
             fleet.disks[&4].lock().replicas.get_mut(&1).unwrap().count.start_time =
-                Some((Duration::from_secs(3600), fleet.world.any()));
+                Some((Duration::from_hours(1), fleet.world.any()));
             leader.write(1).await.unwrap();
             fleet.world.let_pass(TIMEOUT).await;
             fleet.cancel_after(TIMEOUT, "shutdown", fleet.live(1, 4).unwrap().shutdown()).await;

@@ -7,7 +7,7 @@ use openconsensus::{Config, Host, OpenError, Tuning};
 
 use super::fleet::{Fleet, Mode, TIMEOUT, config, on_hosts, simulate};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// With a stall timeout of 600 ms, so that a starting host waits 3.6 s for the next group.
 fn on_impatient_hosts(test: impl AsyncFn(&Fleet)) {

@@ -25,7 +25,7 @@ use crate::operation::{
 use crate::surroundings::{BACKUP_PERIOD, SECOND};
 
 /// The timeout of a call that should never reach it.
-const NO_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const NO_TIMEOUT: Duration = Duration::from_hours(24);
 /// The time in which a leader hears from a restarted follower.
 const RECONNECTION: u64 = 300;
 /// The time in which the writes through a removed node end.

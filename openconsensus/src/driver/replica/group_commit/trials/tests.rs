@@ -58,7 +58,7 @@ fn idle_time_does_not_shorten_the_wait() {
     let mut leader = Leader::in_first_trial();
     leader.submit(300, 0.5);
     for _ in 0..20 {
-        leader.submit_after(Duration::from_secs(600));
+        leader.submit_after(Duration::from_mins(10));
         assert_eq!(leader.submit(300, 0.5), 0);
     }
 }

@@ -8,7 +8,7 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// Idle processes use at most this much in a window. The time is one tick of its clock.
 const TIME_MS_MAX: u64 = 10;
 const WRITTEN_BYTES_MAX: u64 = 256 << 10;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Returns the CPU time of the processes, once they use neither disk nor CPU.
 ///

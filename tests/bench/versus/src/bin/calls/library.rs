@@ -14,7 +14,7 @@ use crate::networks::Network;
 use crate::{callgrind, map, memory};
 
 /// How long a job may take, beyond its duration.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// The keys of the small map. The warm-up writes each of them.
 const KEYS: u64 = 256;
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::clients::{Target, Time};
 use crate::idle;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Map(HashMap<String, String>);

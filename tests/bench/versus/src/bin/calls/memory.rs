@@ -20,7 +20,7 @@ use crate::networks::{Direct, DirectBytes, Known, Network, Peer};
 
 const CLUSTER: &str = "benchmark";
 const COMMAND_BYTES: u64 = 256;
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// The virtual time per operation, which is about the real time of a plain write.
 const GROUP_PACE: Duration = Duration::from_micros(2);
 const GROUPS_PACE: Duration = Duration::from_micros(7);

@@ -20,7 +20,7 @@ const KEYS: u64 = 1000;
 const RUST_TASKS: u64 = 64;
 const PYTHON_THREADS: u64 = 16;
 const IMPORT_LINES: u64 = 100_000;
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Client {

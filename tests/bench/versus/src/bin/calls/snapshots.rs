@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 32;
 const CLIENTS: usize = 64;
 /// The commands in each call that fills the map.
 const FILL_COMMANDS: u64 = 1000;
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 
 pub(crate) struct LargeMap {
     cluster: Cluster,

@@ -18,7 +18,7 @@ const NODES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long to wait for a new cluster's disk writes to stop.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A cluster is idle when it writes less than this in `IDLE_WINDOW`.
 const IDLE_BYTES_MAX: u64 = 256 << 10;

@@ -107,7 +107,7 @@ impl<const APPLY_TASKS: bool> Hosts for Ours<APPLY_TASKS> {
         let leaders = stream::iter(0..groups).map(|group| bootstrap(&hosts, group));
         let leaders = leaders.buffered(STARTED_AT_ONCE).try_collect().await?;
         for (_, raft) in hosts.iter().flat_map(Host::nodes) {
-            raft.wait(Duration::from_secs(60)).until("quiescence", |metrics| metrics.is_resting).await?;
+            raft.wait(Duration::from_mins(1)).until("quiescence", |metrics| metrics.is_resting).await?;
         }
         Ok(Self { hosts, leaders, counts })
     }
@@ -130,6 +130,6 @@ async fn bootstrap(hosts: &[Host<Types>], group: GroupId) -> Result<Raft<Types>,
     let host = &hosts[group as usize % 3];
     let raft = host.open(group, host.id()).await?;
     raft.initialize((1..=3).map(|id| (id, ())).collect()).await?;
-    let leader = raft.wait(Duration::from_secs(60)).leader().await?;
+    let leader = raft.wait(Duration::from_mins(1)).leader().await?;
     Ok(hosts[leader as usize - 1].get(group).ok_or("a leader has stopped")?)
 }

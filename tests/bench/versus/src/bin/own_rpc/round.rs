@@ -17,7 +17,7 @@ use crate::node::{Library, Request, Setup, Status};
 
 const NODES: usize = 3;
 /// How long a node may take for anything, beyond the duration of its load.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A case. Its rounds share the addresses, because a link lasts until the process exits.

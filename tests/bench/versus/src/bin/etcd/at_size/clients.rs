@@ -11,7 +11,7 @@ use crate::calls::{self, Connection, Side};
 pub(super) const PROBE_KEY: &str = "probe";
 
 /// A round fails if a call does not succeed within this time.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(10);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
