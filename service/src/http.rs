@@ -1,6 +1,5 @@
 //! A read-only HTTP server without TLS, for metrics and the dashboard.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -168,7 +167,7 @@ async fn serve_connection(stream: TcpStream, pages: AnyPages, has_request: &Atom
     let service = service_fn(move |request| {
         has_request.store(true, Ordering::Relaxed);
         let pages = pages.clone();
-        async move { Ok::<_, Infallible>(respond(&pages, &request).await) }
+        async move { Ok::<_, !>(respond(&pages, &request).await) }
     });
     hyper::server::conn::http1::Builder::new()
         .keep_alive(false)

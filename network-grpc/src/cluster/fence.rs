@@ -2,7 +2,6 @@
 //!
 //! Its request and response are `google.protobuf.StringValue`, with the successor's id, and `google.protobuf.Empty`.
 
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
 
@@ -60,10 +59,10 @@ impl NamedService for FenceService {
 
 impl Service<http::Request<Body>> for FenceService {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Self::Response, Infallible>;
+    type Error = !;
+    type Future = BoxFuture<Self::Response, !>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -1,7 +1,6 @@
 //! `Services`, the application's gRPC services, and the router that dispatches calls by service name.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::fmt;
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use tonic::server::NamedService;
 use crate::receive::admission::{Caller, ExemptCall, ON_BEHALF_OF_CLIENT_KEY, OnBehalfOfClient};
 
 type Request = http::Request<Body>;
-type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
+type ResponseFuture = BoxFuture<http::Response<Body>, !>;
 type Handler = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
 
 /// The application's gRPC services, which [`GrpcServer`](crate::GrpcServer) serves to clients:
@@ -31,7 +30,7 @@ impl Services {
     #[must_use]
     pub fn with<S>(mut self, service: S) -> Self
     where
-        S: Service<Request, Response = http::Response<Body>, Error = Infallible, Future: Send>,
+        S: Service<Request, Response = http::Response<Body>, Error = !, Future: Send>,
         S: NamedService + Clone + Send + Sync + 'static,
     {
         let call = move |request| -> ResponseFuture {
@@ -77,7 +76,7 @@ impl Services {
     #[must_use]
     pub fn intercept(
         mut self,
-        middleware: impl Fn(http::Request<Body>, Next) -> BoxFuture<http::Response<Body>, Infallible>
+        middleware: impl Fn(http::Request<Body>, Next) -> BoxFuture<http::Response<Body>, !>
         + Send
         + Sync
         + 'static,
@@ -109,18 +108,18 @@ pub struct Next(Handler);
 
 impl Next {
     /// Passes a request to the service.
-    pub fn call(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, Infallible> {
+    pub fn call(&self, request: http::Request<Body>) -> BoxFuture<http::Response<Body>, !> {
         (self.0)(request)
     }
 }
 
 impl Service<Request> for Next {
     type Response = http::Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = ResponseFuture;
 
     /// The handler waits until the service is ready.
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -174,10 +173,10 @@ impl Router {
 
 impl Service<Request> for Router {
     type Response = http::Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = ResponseFuture;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

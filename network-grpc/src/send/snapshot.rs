@@ -1,6 +1,5 @@
 //! Sends a snapshot, or a part of one, over a dedicated connection.
 
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -118,7 +117,7 @@ impl Connection<'_> {
 
     /// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that the peer is
     /// alive. Reports through `announcement` whether the peer can decompress.
-    async fn keep_alive(&self, announcement: oneshot::Sender<bool>) -> Infallible {
+    async fn keep_alive(&self, announcement: oneshot::Sender<bool>) -> ! {
         let (_open, closed) = oneshot::channel::<()>();
         let request = lane::request(
             self.config,

@@ -1,6 +1,5 @@
 //! What the crate assumes of tonic, hyper and h2 about the end of calls, connections and ports. Some of their releases fail these tests.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -55,10 +54,10 @@ impl<const NAME: char> Held<NAME> {
 
 impl<const NAME: char> Service<http::Request<Body>> for Held<NAME> {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Self::Response, Infallible>;
+    type Error = !;
+    type Future = BoxFuture<Self::Response, !>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

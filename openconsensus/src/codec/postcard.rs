@@ -1,7 +1,5 @@
 //! `PostcardCodec`: the compact positional codec.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use postcard::{DecodeError, DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
@@ -57,7 +55,7 @@ impl PostcardCodec {
 }
 
 /// Says why postcard cannot decode a value. Its own text is only the name of the variant.
-pub fn explain(error: DeserializerError<UnexpectedEnd, Infallible>) -> CodecError {
+pub fn explain(error: DeserializerError<UnexpectedEnd, !>) -> CodecError {
     CodecError::new(match error {
         DeserializerError::UnsupportedDeserAny
         | DeserializerError::UnsupportedDeserIdent
@@ -158,22 +156,22 @@ struct Appended<'a>(&'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Appended<'_> {
     type Output = ();
-    type PushError = Infallible;
-    type FinalizeError = Infallible;
+    type PushError = !;
+    type FinalizeError = !;
 
     #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), !> {
         encode_depth::extend(self.0, data);
         Ok(())
     }
 
     #[inline]
-    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
+    fn try_push(&mut self, data: u8) -> Result<(), !> {
         self.0.push(data);
         Ok(())
     }
 
-    fn finalize(self) -> Result<(), Infallible> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }

@@ -1,6 +1,5 @@
 //! gRPC calls on encoded messages. All calls share one instantiation of tonic's machinery, which shortens builds.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -125,10 +124,10 @@ impl<M: Methods> NamedService for RawServer<M> {
 
 impl<M: Methods> Service<http::Request<Body>> for RawServer<M> {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -151,7 +150,7 @@ fn serve(
     handler: Handler,
     request: http::Request<Body>,
     request_bytes_max: usize,
-) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+) -> BoxFuture<'static, Result<http::Response<Body>, !>> {
     let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(request_bytes_max);
     async move { Ok(server.server_streaming(handler, request).await) }.boxed()
 }
@@ -160,7 +159,7 @@ fn serve_requests(
     handler: StreamHandler,
     request: http::Request<Body>,
     request_bytes_max: usize,
-) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+) -> BoxFuture<'static, Result<http::Response<Body>, !>> {
     let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(request_bytes_max);
     async move { Ok(server.streaming(handler, request).await) }.boxed()
 }

@@ -1,7 +1,6 @@
 //! Rejects the calls of clients while another cluster may be serving them at the node's expected addresses, and once the node
 //! stays out of its cluster.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -81,7 +80,7 @@ impl Gate {
         &self,
         request: http::Request<Body>,
         next: Next,
-    ) -> BoxFuture<http::Response<Body>, Infallible> {
+    ) -> BoxFuture<http::Response<Body>, !> {
         if let Some(reason) = self.exclusion.get() {
             return std::future::ready(Ok(Status::failed_precondition(reason).into_http())).boxed();
         }

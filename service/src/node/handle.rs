@@ -1,6 +1,5 @@
 //! `NodeHandle`: the access that services and tasks have to their node.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
@@ -108,12 +107,7 @@ impl<P: Service> NodeHandle<P> {
     /// [`RequestPermits::take`](crate::server::RequestPermits::take), or it blocks the node's other large requests.
     pub fn manage<S>(&self, service: S, leader_only: &'static [&'static str]) -> Services
     where
-        S: tonic::codegen::Service<
-                Request<Body>,
-                Response = Response<Body>,
-                Error = Infallible,
-                Future: Send,
-            >,
+        S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = !, Future: Send>,
         S: NamedService + Clone + Send + Sync + 'static,
     {
         let limited = self.0.frontend.intake.clone().before(service);

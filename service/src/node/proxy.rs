@@ -3,7 +3,6 @@
 //! The library's write forwarding is not used: it would bypass the leader's checks of disk space and request bytes, and
 //! does not cover status or waiting for a learner.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -51,14 +50,14 @@ impl<S: NamedService> NamedService for Proxy<S> {
 
 impl<S> Service<http::Request<Body>> for Proxy<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = !, Future: Send>,
     S: Clone + Send + 'static,
 {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.local.poll_ready(context)
     }
 
@@ -92,7 +91,7 @@ impl Upstream {
         channel: Channel,
         address: &'a str,
         request: http::Request<Body>,
-    ) -> BoxFuture<'a, Result<http::Response<Body>, Infallible>> {
+    ) -> BoxFuture<'a, Result<http::Response<Body>, !>> {
         Box::pin(async move {
             let cluster = request.headers().get(CLUSTER_ID_KEY).cloned();
             let response = send(channel, request).await.inspect(|response| {

@@ -1,6 +1,5 @@
 //! Admin certificates, over TLS with the files of `certs`.
 
-use std::convert::Infallible;
 use std::future::{Ready, poll_fn, ready};
 use std::path::Path;
 use std::task::{Context, Poll};
@@ -109,10 +108,10 @@ impl NamedService for WhoAmI {
 
 impl Service<http::Request<Body>> for WhoAmI {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

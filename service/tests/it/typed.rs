@@ -11,7 +11,6 @@ mod status;
 mod subscriptions;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Condvar, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -370,10 +369,10 @@ impl UnaryService<String> for Own {
 
 impl tonic::codegen::Service<http::Request<Body>> for Own {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

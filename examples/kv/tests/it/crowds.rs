@@ -1,6 +1,5 @@
 //! Abusive and slow clients against real clusters. The leader must keep its leadership and keep serving other clients.
 
-use std::convert::Infallible;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -163,7 +162,7 @@ fn grpc_prefix(bytes: usize) -> Bytes {
 
 /// Sends raw bytes as the body of an `Apply` call, and returns the status that rejects it.
 async fn send(mut channel: Channel, request: impl Stream<Item = Bytes> + Send + 'static) -> Status {
-    let body = StreamBody::new(request.map(|data| Ok::<_, Infallible>(Frame::data(data))));
+    let body = StreamBody::new(request.map(|data| Ok::<_, !>(Frame::data(data))));
     let request = http::Request::post("/kv.v1.Kv/Apply").header("content-type", "application/grpc");
     futures::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
     let response = channel.call(request.body(Body::new(body)).unwrap()).await.unwrap();

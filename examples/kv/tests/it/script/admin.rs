@@ -1,6 +1,5 @@
 //! Adds the administration protocol to a mock server. The unit tests of the demo compile this file too.
 
-use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -21,15 +20,15 @@ pub(crate) struct WithAdmin<S, F> {
 
 impl<S, F> Service<http::Request<Body>> for WithAdmin<S, F>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = !>,
     S::Future: Send + 'static,
     F: Fn(String) -> BoxFuture<'static, Option<Vec<u8>>>,
 {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.kv.poll_ready(context)
     }
 
