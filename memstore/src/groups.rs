@@ -80,7 +80,7 @@ impl Groups<Kv> for MemGroups {
     }
 
     fn application_data(&self, group: GroupId) -> Vec<u8> {
-        self.lock().groups.get(&group).map(|stored| stored.data.clone()).unwrap_or_default()
+        self.lock().groups.get(&group).map_or_default(|stored| stored.data.clone())
     }
 
     async fn remove(&self, group: GroupId) -> io::Result<()> {

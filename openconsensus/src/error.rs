@@ -466,7 +466,7 @@ impl<C: TypeConfig> WriteError<C> {
 }
 
 fn node_in_brackets<C: TypeConfig>(leader: &Option<LeaderHint<C>>) -> String {
-    leader.as_ref().map(|leader| format!(" (node {})", leader.id)).unwrap_or_default()
+    leader.as_ref().map_or_default(|leader| format!(" (node {})", leader.id))
 }
 
 /// A failed read. Always safe to retry.

@@ -235,7 +235,7 @@ async fn wrong_node_fails_tls_handshake() {
     for (cluster, id) in [(CLUSTER, 3), ("bills", 2)] {
         let files = Files::new(issuer.node(cluster, id), &issuer.pem());
         let wrong = start(id, &files.tls(cluster)).await;
-        let error = || one.network.last_error(2).map(|error| error.text).unwrap_or_default();
+        let error = || one.network.last_error(2).map_or_default(|error| error.text);
         let expected = format!("only valid for DnsName(\"node-{id}.{cluster}.openconsensus\")");
         one.heartbeat_until(2, &wrong.address, "a rejection", || error().contains(&expected)).await;
         assert!(wrong.recorder.received().urgent.is_empty());
@@ -297,7 +297,7 @@ async fn revocation_closes_open_connection() {
     let has_arrived = || two.recorder.received().urgent.contains_key(&1);
     one.heartbeat_until(2, &two.address, "a first message", has_arrived).await;
     files[1].write("ca.pem", &(issuer.pem() + &issuer.revoke(1)));
-    let reason = || one.network.last_error(2).map(|error| error.text).unwrap_or_default();
+    let reason = || one.network.last_error(2).map_or_default(|error| error.text);
     let is_rejected = || reason().contains("it has been revoked");
     one.heartbeat_until(2, &two.address, "the end of the connection", is_rejected).await;
     assert!(!one.network.peers()[&2].urgent_connected);

@@ -87,7 +87,7 @@ impl<C: TypeConfig> Worker<C> {
         budgets: Option<Budgets<C>>,
     ) -> (Box<Self>, WorkerHandle<C>) {
         let round = Round::new(id, config, Box::new((runtime.clone(), network.clone())));
-        let missed_calls = budgets.as_ref().map(|budgets| budgets.missed_calls.clone()).unwrap_or_default();
+        let missed_calls = budgets.as_ref().map_or_default(|budgets| budgets.missed_calls.clone());
         let host = budgets.map(|budgets| (budgets, round.histograms.clone()));
         let resources = Resources { clock: Arc::new(runtime.clone()), run_queue: Arc::default(), host };
         let events = Arc::default();

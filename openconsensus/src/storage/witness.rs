@@ -46,7 +46,7 @@ pub(crate) fn without_state<C: TypeConfig>(meta: SnapshotMeta<C>) -> Snapshot<C>
 
 impl<C: TypeConfig> RaftStateMachine<C> for Witness<C> {
     async fn applied_state(&mut self) -> io::Result<AppliedState<C>> {
-        self.applied = self.storage.load().await?.map(|meta| meta.applied_state()).unwrap_or_default();
+        self.applied = self.storage.load().await?.map_or_default(|meta| meta.applied_state());
         Ok(self.applied.clone())
     }
 

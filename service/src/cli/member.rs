@@ -240,7 +240,7 @@ async fn with_lag(
         let follow = async {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
-                let peers = admin.any_status().await.map(|status| status.peers).unwrap_or_default();
+                let peers = admin.any_status().await.map_or_default(|status| status.peers);
                 if let Some(peer) = peers.iter().find(|peer| peer.id == id) {
                     let detail = match peer.progress.as_str() {
                         _ if !peer.active => ", and does not respond",

@@ -286,7 +286,7 @@ impl Discovery {
         let (targets, history) = tokio::task::spawn_blocking(load).await.unwrap_or_default();
         let evicted = lock(&self.evicted).clone();
         Report {
-            ancestors: targets.as_ref().map(ancestors).unwrap_or_default(),
+            ancestors: targets.as_ref().map_or_default(ancestors),
             sources: history.into_iter().flat_map(|history| history.sources).collect(),
             evicted,
             ..self.report(&self.raft.latest_metrics())

@@ -169,7 +169,7 @@ impl AdminCalls {
         let freshness = request.consistency().into();
         let started =
             backup::send(&self.raft, &self.scan_limit, &self.profile, &self.info.cluster, freshness).await;
-        let part = started.as_ref().err().cloned().map(backup::failure_part).unwrap_or_default();
+        let part = started.as_ref().err().cloned().map_or_default(backup::failure_part);
         let part = self.counted("backup", part);
         started.unwrap_or_else(|_| only(part))
     }

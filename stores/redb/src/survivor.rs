@@ -114,7 +114,7 @@ fn inspect_wal<C: SendConfig, K: EntryCodec<C>>(
     let disk = ReadOnly::new(path);
     verify_owned(&disk, identity, K::NAME)?;
     let found = verify_decodable::<C, K>(&disk)?;
-    let groups = found.map(|found| found.groups).unwrap_or_default();
+    let groups = found.map_or_default(|found| found.groups);
     let log = groups.first().map_or_else(LogState::default, |group| LogState {
         hard_state: HardState {
             term: group.term,

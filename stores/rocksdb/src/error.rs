@@ -28,7 +28,7 @@ pub(crate) fn from_status(status: String) -> io::Error {
         _ if status.contains("No such file") => (ErrorKind::InvalidData, None),
         _ => (ErrorKind::Other, None),
     };
-    let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+    let remedy = remedy.map_or_default(|remedy| format!("; {remedy}"));
     io::Error::new(kind, format!("RocksDB: {status}{remedy}"))
 }
 

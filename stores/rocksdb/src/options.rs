@@ -203,7 +203,7 @@ pub(crate) fn for_family(settings: Option<&FamilySettings>) -> Options {
         format!("memtable_op_scan_flush_trigger={}", settings.map_or(0, |it| it.scan_flush_trigger)),
         "cf_allow_ingest_behind=false".into(),
     ];
-    let mut given = settings.map(|it| it.options.clone()).unwrap_or_default();
+    let mut given = settings.map_or_default(|it| it.options.clone());
     let mut options = given.get_options_from_string(overrides.join(";")).unwrap_or(given);
     // An update in place would change what open views see.
     options.set_inplace_update_support(false);

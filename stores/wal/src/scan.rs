@@ -350,7 +350,7 @@ impl Replayer {
             return Err(format!("its begin frame omits group {id}, which earlier segments contain"));
         }
         for (id, meta) in found {
-            let mut replayed = self.groups.get(id).map(|group| group.meta().clone()).unwrap_or_default();
+            let mut replayed = self.groups.get(id).map_or_default(|group| group.meta().clone());
             // The term of the last entry is unknown if that entry is in a removed segment and its relocated copy comes
             // later.
             if replayed.last.term == 0 {

@@ -23,12 +23,10 @@ pub(crate) fn of_cases<C: Borrow<Case>>(cases: impl IntoIterator<Item = C>) -> S
     table.set_header(head.chain(metrics.iter().map(String::as_str)).chain(["first is"]));
     for case in cases {
         for contender in &case.contenders {
-            let own = |name: &String| case.parameter(name).map(ToString::to_string).unwrap_or_default();
+            let own = |name: &String| case.parameter(name).map_or_default(ToString::to_string);
             let mut row: Vec<String> = parameters.iter().map(own).collect();
             row.push(contender.name.clone());
-            row.extend(
-                metrics.iter().map(|name| contender.spread(name).map(format_spread).unwrap_or_default()),
-            );
+            row.extend(metrics.iter().map(|name| contender.spread(name).map_or_default(format_spread)));
             row.push(ratio(case, contender).unwrap_or_default());
             table.add_row(row);
         }

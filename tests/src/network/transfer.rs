@@ -100,7 +100,7 @@ async fn send_frames<C: TypeConfig>(
         while !chunk.is_empty() {
             let faults = hub.lock().snapshot_faults.clone();
             let part = chunk.split_to(chunk.len().min(faults.chunk_bytes.unwrap_or(usize::MAX).max(1)));
-            let byte_time = link.map(|link| hub.lock().byte_time(link)).unwrap_or_default();
+            let byte_time = link.map_or_default(|link| hub.lock().byte_time(link));
             let delay = faults.chunk_delay + byte_time.mul_f64(part.len() as f64);
             if !delay.is_zero() {
                 hub.runtime.let_pass(delay).await;

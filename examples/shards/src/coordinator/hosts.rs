@@ -47,7 +47,7 @@ impl Reported {
     ) -> Self {
         let is_wiped = old.as_ref().is_some_and(|old| old.is_wiped || old.sender.store != sender.store);
         let (running, was_missing, was_stalled) =
-            old.map(|old| (old.running, old.missing, old.stalled)).unwrap_or_default();
+            old.map_or_default(|old| (old.running, old.missing, old.stalled));
         let running = evidence.replicas.or(running);
         let (mut missing, mut stalled) = (BTreeMap::new(), BTreeMap::new());
         for (group, id) in listed(directory).filter(|(_, id)| id % HOSTS_MAX == sender.host) {

@@ -39,9 +39,7 @@ impl Site {
     }
 
     fn list(&self, host: &Host, what: &str) -> Vec<Value> {
-        self.ask(host, &format!("{what} --json"))
-            .map(|json| serde_json::from_str(&json).unwrap())
-            .unwrap_or_default()
+        self.ask(host, &format!("{what} --json")).map_or_default(|json| serde_json::from_str(&json).unwrap())
     }
 
     /// Starts a host on a new port.

@@ -67,7 +67,7 @@ pub(crate) async fn until(world: &World, what: &str, condition: impl Fn(&Directo
 
 /// The hosts of a region.
 fn hosts_of(directory: &Directory, region: GroupId) -> BTreeSet<u64> {
-    directory.regions.get(&region).map(|placed| placed.hosts().collect()).unwrap_or_default()
+    directory.regions.get(&region).map_or_default(|placed| placed.hosts().collect())
 }
 
 fn all_have_three(directory: &Directory) -> bool {

@@ -129,7 +129,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Layouts {
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
-        Ok(Field::<C, K>::take(bytes).map(Self).unwrap_or_default())
+        Ok(Field::<C, K>::take(bytes).map_or_default(Self))
     }
 }
 

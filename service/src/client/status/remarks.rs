@@ -76,7 +76,7 @@ impl ClusterStatus {
         let problem = one.problem.as_ref();
         if is_active == Some(false) {
             let problem = self.contact_error(one);
-            let remedy = self.remedy(one).map(|remedy| format!("; {remedy}")).unwrap_or_default();
+            let remedy = self.remedy(one).map_or_default(|remedy| format!("; {remedy}"));
             let text = format!("node {id} does not respond to the leader{problem}{remedy}");
             return Some(Remark { topic: Topic::Unreachable, text });
         }
@@ -127,7 +127,7 @@ impl ClusterStatus {
     fn contact_error(&self, one: &MemberStatus) -> String {
         let of_leader = || self.leader_status()?.peer_errors.iter().find(|error| error.id == one.member.id);
         let text = one.problem.as_ref().map(|problem| &problem.text).or_else(|| Some(&of_leader()?.text));
-        text.map(|text| format!(": {text}")).unwrap_or_default()
+        text.map_or_default(|text| format!(": {text}"))
     }
 
     /// Whether the leader has no contact with a member, and knows no other cause, such as a stalled disk.

@@ -62,7 +62,7 @@ impl ClusterStatus {
         {
             let reason = status.fatal.as_ref().or(status.conditions.last());
             let role = if only.is_voter() { "does not lead" } else { "is in no cluster yet" };
-            let reason = reason.map(|reason| format!("; {reason}")).unwrap_or_default();
+            let reason = reason.map_or_default(|reason| format!("; {reason}"));
             return Writes::No(format!("node {} {role}{reason}", status.id));
         }
         let is_silent =

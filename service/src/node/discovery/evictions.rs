@@ -66,7 +66,7 @@ impl Discovery {
 /// Empty if the file is missing or unusable.
 pub(super) fn load(data_dir: &Path) -> Vec<u64> {
     let text = std::fs::read_to_string(data_dir.join(NAME)).unwrap_or_default();
-    parse_versioned(&text, VERSION).map(|file: Evicted| file.ids).unwrap_or_default()
+    parse_versioned(&text, VERSION).map_or_default(|file: Evicted| file.ids)
 }
 
 fn save(data_dir: &Path, ids: Vec<u64>) -> io::Result<()> {

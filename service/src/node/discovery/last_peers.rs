@@ -22,7 +22,7 @@ struct LastPeers {
 /// Empty if the file is missing or unusable. The list then counts as changed, which only makes the guards stricter.
 pub(super) fn load(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join(NAME)).unwrap_or_default();
-    parse_versioned(&text, VERSION).map(|file: LastPeers| file.peers).unwrap_or_default()
+    parse_versioned(&text, VERSION).map_or_default(|file: LastPeers| file.peers)
 }
 
 pub(super) fn save(data_dir: &Path, peers: &[String]) -> io::Result<()> {

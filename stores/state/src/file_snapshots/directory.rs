@@ -55,7 +55,7 @@ impl Directory {
         }
         // The directory may be a copy that nothing has fsynced.
         files::sync_tree(dir)?;
-        let links = current.iter().flatten().next().map(|stored| Links::of(stored)).unwrap_or_default();
+        let links = current.iter().flatten().next().map_or_default(|stored| Links::of(stored));
         Ok(Self { dir: dir.into(), current, kept, links, _lock: lock })
     }
 

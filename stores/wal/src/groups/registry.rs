@@ -132,7 +132,7 @@ impl<C: TypeConfig> Registry<C> {
     /// See `Groups::application_data`.
     pub fn application_data(&self, group: GroupId) -> Vec<u8> {
         let entries = lock(&self.entries);
-        entries.get(&group).filter(|it| it.node.is_some()).map(|it| it.data.clone()).unwrap_or_default()
+        entries.get(&group).filter(|it| it.node.is_some()).map_or_default(|it| it.data.clone())
     }
 
     pub(super) fn entry(&self, group: GroupId) -> Entry<C> {

@@ -74,7 +74,7 @@ impl Interpreter {
             "set-voters" => MembershipChange::SetVoters(ids),
             "update-nodes" => MembershipChange::UpdateNodes(nodes),
             "set" => {
-                let voters = members.map(|members| members.voters).unwrap_or_default();
+                let voters = members.map_or_default(|members| members.voters);
                 MembershipChange::Set { voters, nodes }
             }
             other => return invalid(format!("`{other}` is not a change of membership"), words.usage()),

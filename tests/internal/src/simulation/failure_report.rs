@@ -94,6 +94,6 @@ pub fn command(run: &Run) -> String {
 
 /// The shell command that runs `seed`.
 pub fn seed_command(seed: u64, sabotage: Option<Sabotage>) -> String {
-    let sabotage = sabotage.map(|sabotage| format!(" --sabotage {sabotage}")).unwrap_or_default();
+    let sabotage = sabotage.map_or_default(|sabotage| format!(" --sabotage {sabotage}"));
     format!("cargo run --release -p openconsensus-internal-tests --bin simulate -- --seed {seed}{sabotage}")
 }

@@ -154,7 +154,7 @@ impl Campaign {
         let report = check(&T::Workload::default(), &history, &Limits::default());
         let failed = |error| Failed { error, history: Some(path.clone()), report: Some(report.clone()) };
         if !report.is_linearizable() {
-            let also = result.err().map(|error| format!("\n\nand: {error}")).unwrap_or_default();
+            let also = result.err().map_or_default(|error| format!("\n\nand: {error}"));
             return Err(failed(format!("{report}{also}")));
         }
         let keys = result.map_err(|error| {

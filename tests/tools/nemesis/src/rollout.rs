@@ -119,7 +119,7 @@ impl Rollout {
         if !report.is_linearizable() {
             return Err(format!(
                 "{report}{}",
-                result.err().map(|also| format!("\n\nand: {also}")).unwrap_or_default()
+                result.err().map_or_default(|also| format!("\n\nand: {also}"))
             ));
         }
         result?;

@@ -293,13 +293,13 @@ impl Target for Sharded {
     }
 
     fn statistics(&self) -> String {
-        let operator = self.operator.as_ref().map(Operator::to_string).unwrap_or_default();
+        let operator = self.operator.as_ref().map_or_default(Operator::to_string);
         let faults = ShardsFault::ALL
             .map(|fault| format!("{}: {}", fault.name(), self.faults.get(&fault).unwrap_or(&0)));
         format!("{}\n{operator}\n{}", faults.join(", "), self.bank())
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        self.operator.as_ref().map(Operator::missing).unwrap_or_default()
+        self.operator.as_ref().map_or_default(Operator::missing)
     }
 }

@@ -17,8 +17,8 @@ pub(crate) fn table(report: &Report) -> Result<String, Failure> {
             let cells = [
                 if at == 0 { label("setup")? } else { String::new() },
                 label("call")?,
-                instructions(case).map(number).unwrap_or_default(),
-                ratio.map(|ratio| format!("{} ×", number(ratio))).unwrap_or_default(),
+                instructions(case).map_or_default(number),
+                ratio.map_or_default(|ratio| format!("{} ×", number(ratio))),
                 with_range(metric(case, "cpu_us").ok_or("calls.json lacks a CPU time")?, ""),
                 details(case),
             ];

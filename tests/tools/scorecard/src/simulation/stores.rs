@@ -66,9 +66,7 @@ impl Groups<App> for Disk {
     async fn open(&self, group: GroupId, id: u64) -> io::Result<(Log, Self::StateMachine)> {
         let state = State { id, group };
         if surroundings().is_in_memory {
-            state.replica(|it| {
-                it.state = it.snapshot.as_ref().map(SnapshotMeta::applied_state).unwrap_or_default()
-            });
+            state.replica(|it| it.state = it.snapshot.as_ref().map_or_default(SnapshotMeta::applied_state));
         }
         let log = Log { id, group, inner: state.replica(|replica| replica.log.clone()) };
         let is_witness = surroundings().witness == Some(id);
