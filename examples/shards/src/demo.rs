@@ -222,5 +222,5 @@ async fn count(client: &Client<TokioRuntime, Grpc>, keys: u64) -> Result<u64> {
 
 async fn until(what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let still_waiting = || Failure::negative(format!("still waiting for {what}"));
-    poll(TIMEOUT, POLL_INTERVAL, async || condition().await?.then_some(()).ok_or_else(still_waiting)).await
+    poll(TIMEOUT, POLL_INTERVAL, async || condition().await?.ok_or_else(still_waiting)).await
 }

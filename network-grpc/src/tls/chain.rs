@@ -116,7 +116,7 @@ impl CaSet {
         if intermediates.iter().chain([&leaf, root]).any(|certificate| self.is_revoked(certificate)) {
             return Err(CertificateError::Revoked);
         }
-        let require = |holds: bool, text| if holds { Ok(()) } else { Err(defect(text)) };
+        let require = |holds: bool, text| holds.ok_or_else(|| defect(text));
         require(leaf.allows(DIGITAL_SIGNATURE), "lacks the key usage digitalSignature")?;
         if leaf.der == root.der {
             // A self-signed certificate that the file lists.

@@ -253,7 +253,7 @@ impl Node {
 
 /// Polls a condition that has no notification.
 pub(crate) async fn eventually(what: &str, is_true: impl Fn() -> bool) {
-    openconsensus_harness::eventually(what, || is_true().then_some(()).ok_or(())).await;
+    openconsensus_harness::eventually(what, || is_true().ok_or(())).await;
 }
 
 pub(crate) fn heartbeat(round: u64) -> Message<Blob> {

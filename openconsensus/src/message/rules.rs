@@ -204,7 +204,7 @@ fn check_append<C: TypeConfig>(term: Term, prev: LogId, entries: &Entries<C>, co
 
 #[inline(always)]
 pub(super) fn require(holds: bool, reason: &'static str) -> Check {
-    if holds { Ok(()) } else { Err(reason) }
+    holds.ok_or(reason)
 }
 
 /// Checks that a node in the term `own` could receive `term` from its own cluster.

@@ -16,5 +16,5 @@ pub fn ensure_disk_space(reserve: &Reserve, only_deletes: impl FnOnce() -> bool)
         Room::Low => only_deletes(),
         Room::Out => false,
     };
-    if is_admitted { Ok(()) } else { Err(refused(reserve)) }
+    is_admitted.ok_or_else(|| refused(reserve))
 }

@@ -267,8 +267,7 @@ async fn removed_node_serves_no_backup_of_its_frozen_state() {
         _ => (&cluster.nodes[1], &cluster.nodes[0]),
     };
     admin.member_remove(&[removed.id()]).await.unwrap();
-    let is_removed =
-        async || removed.raft().metrics().latest().is_removed(removed.id()).then_some(()).ok_or("a member");
+    let is_removed = async || removed.raft().metrics().latest().is_removed(removed.id()).ok_or("a member");
     poll(TIMEOUT, INTERVAL, is_removed).await.unwrap();
     let brief = admin.with_timeout(Duration::from_millis(300));
     let error = async || match brief.backup_local(removed.address()).await {

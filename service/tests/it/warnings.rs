@@ -44,5 +44,5 @@ pub(crate) async fn await_warning(text: &str) {
 
 pub(crate) async fn await_any_warning(texts: &[&str]) {
     let is_logged = || texts.iter().any(|text| 0 < count_warnings(text));
-    poll(TIMEOUT, INTERVAL, async || is_logged().then_some(()).ok_or(texts)).await.unwrap();
+    poll(TIMEOUT, INTERVAL, async || is_logged().ok_or(texts)).await.unwrap();
 }

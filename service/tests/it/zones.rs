@@ -61,11 +61,7 @@ async fn a_cluster_with_a_witness_outlives_a_zone() {
     poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
     let reported = async || {
         let conditions = admin.any_status().await.unwrap().conditions;
-        conditions
-            .iter()
-            .any(|text| text.contains("no member responds in zone a"))
-            .then_some(())
-            .ok_or(conditions)
+        conditions.iter().any(|text| text.contains("no member responds in zone a")).ok_or(conditions)
     };
     poll(TIMEOUT, INTERVAL, reported).await.unwrap();
     for _ in 0..2 {

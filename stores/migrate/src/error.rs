@@ -70,5 +70,5 @@ pub(crate) fn from_redb(error: impl Into<redb::Error>) -> io::Error {
 
 /// Fails with `InvalidData` unless `holds`.
 pub(crate) fn ensure(holds: bool, otherwise: &str) -> io::Result<()> {
-    if holds { Ok(()) } else { Err(invalid_data(otherwise)) }
+    holds.ok_or_else(|| invalid_data(otherwise))
 }

@@ -119,7 +119,7 @@ fn check_layout(dir: &Path, folder: &Folder) -> Result<(), OpenError> {
     let log = dir.join(LOG);
     if files::len(&dir.join(FORMAT_FILE))?.is_some() {
         let exists = inspect::exists(&log).map_err(|error| About(&log).io(error))?;
-        return if exists { Ok(()) } else { Err(About(&log).damaged("the log is missing")) };
+        return exists.ok_or_else(|| About(&log).damaged("the log is missing"));
     }
     let has_snapshot = folder.has_snapshot().map_err(|error| About(dir).io(error))?;
     if has_snapshot {

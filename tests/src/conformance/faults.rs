@@ -77,7 +77,7 @@ pub(super) async fn try_open<T>(opening: impl Future<Output = std::io::Result<T>
 pub(super) fn ensure_recovery_recorded(has_recorded: bool) -> Result<(), CheckError> {
     let untested =
         "a crash during a recovery: the factory's `crashed` or `crashes` does not work on a crash image";
-    if has_recorded { Ok(()) } else { Err(CheckError::Incomplete { untested }) }
+    has_recorded.ok_or(CheckError::Incomplete { untested })
 }
 
 /// How long a disk fails.

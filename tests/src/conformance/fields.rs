@@ -95,7 +95,7 @@ trait Command {
 
 impl<T: Debug + 'static> Command for Pair<'_, T> {
     fn check(&self) -> Result<(), Difference> {
-        if same_command(self.0, self.1) { Ok(()) } else { Err(Difference::of(self.0, self.1)) }
+        same_command(self.0, self.1).ok_or_else(|| Difference::of(self.0, self.1))
     }
 }
 

@@ -130,7 +130,7 @@ impl Watch {
         std::fs::write(&file, test.to_string()).unwrap();
         let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output();
         let output = output.expect("promtool is in PATH");
-        if output.status.success() { Ok(()) } else { Err(format!("{}: {output:?}\n{test}", self.rule.name)) }
+        output.status.success().ok_or_else(|| format!("{}: {output:?}\n{test}", self.rule.name))
     }
 
     #[track_caller]
@@ -393,7 +393,7 @@ fn status_names(cluster: &Cluster, name: &str) {
         let (json, text) = (cluster.kv(&["status", "--json"]).json(), cluster.kv(&["status"]).ok());
         let fault = json["faults"].as_array().unwrap().iter().find(|fault| fault["name"] == name);
         let is_named = fault.is_some() && text.contains("node 1 is unhealthy: its clock is");
-        if is_named { Ok(()) } else { Err(format!("{json}\n{text}")) }
+        is_named.ok_or_else(|| format!("{json}\n{text}"))
     });
 }
 

@@ -311,7 +311,7 @@ fn a_failed_snapshot_names_its_directory_and_logs_a_named_event() {
     until("the event", || {
         let log = node.log();
         assert!(!log.contains("event=event"), "unnamed events must have no event field: {log}");
-        if log.contains(" event=raft.unhealthy\n") { Ok(()) } else { Err(log) }
+        log.contains(" event=raft.unhealthy\n").ok_or(log)
     });
 }
 

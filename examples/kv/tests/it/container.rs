@@ -107,7 +107,7 @@ fn interrupt_export(wrapper: &[&str], pid_of_kv: fn(u32) -> u32) -> ExitStatus {
     command.env("KV_ENDPOINTS", server.local_addr().unwrap().to_string()).stdin(Stdio::null());
     let mut running = Child::spawn(&mut command).unwrap();
     let files = || fs::read_dir(&dir).unwrap().count();
-    until("the temporary file", || (files() == 1).then_some(()).ok_or_else(String::new));
+    until("the temporary file", || (files() == 1).ok_or_else(String::new));
     send_signal(pid_of_kv(running.id()), Signal::Terminate).unwrap();
     let status = running.wait(TIMEOUT).unwrap();
     assert_eq!(files(), 0);

@@ -275,7 +275,7 @@ async fn stalled_client_blocks_no_writes_and_is_disconnected() {
     // Reading any earlier would unblock the stream.
     until("the client to be disconnected", || {
         let log = leader.node.log();
-        if log.contains("a client is given up") { Ok(()) } else { Err(log) }
+        log.contains("a client is given up").ok_or(log)
     });
     let status = loop {
         match responses.message().await {

@@ -23,7 +23,7 @@ fn text(output: &Output) -> String {
 
 /// Polls often, because the demo runs on and the tests must act before it finishes.
 fn until(what: &str, condition: impl Fn() -> bool) {
-    let result = poll_blocking(TIMEOUT, Duration::from_millis(5), || condition().then_some(()).ok_or(()));
+    let result = poll_blocking(TIMEOUT, Duration::from_millis(5), || condition().ok_or(()));
     assert!(result.is_ok(), "still waiting for {what}");
 }
 

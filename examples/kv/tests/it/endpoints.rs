@@ -30,7 +30,7 @@ fn endpoints_of_two_clusters_require_a_cluster_id() {
     for command in [&["snapshot"][..], &["purge"], &["config", "set", "log=info"], &["elections", "resume"]] {
         until("a node command to be rejected", || {
             let result = kv(&[command, &["--endpoints", &both]].concat());
-            if result.err.contains("different clusters") { Ok(()) } else { Err(format!("{result:?}")) }
+            result.err.contains("different clusters").ok_or_else(|| format!("{result:?}"))
         });
     }
     kv(&["put", "k", "v", "--endpoints", &both, "--cluster-id", &id]).ok();
@@ -120,7 +120,7 @@ fn one_reachable_follower_is_enough() {
         let result = follower.kv(&["status"]);
         let is_complete =
             result.code == Some(0) && result.out.contains("learner") && !result.out.contains("unreachable");
-        if is_complete { Ok(()) } else { Err(format!("{result:?}")) }
+        is_complete.ok_or_else(|| format!("{result:?}"))
     });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::new(vec![follower.address.clone()], Default::default());

@@ -324,7 +324,7 @@ fn diverged_node_serves_nothing_and_fails_its_probes_until_it_is_cleared() {
     cluster.nodes[index].start(FLAGS);
     until("the verdict", || {
         let out = cluster.kv(&["compare"]).out;
-        if out.contains("differs from the majority") { Ok(()) } else { Err(out) }
+        out.contains("differs from the majority").ok_or(out)
     });
     cluster.nodes[index].kill();
     cluster.nodes[index].start(FLAGS);
@@ -378,6 +378,6 @@ fn status_of_a_member_is_proxied() {
     until("the clocks of both members", || {
         let out = cluster.nodes[0].kv(&["status", "--json"]).out;
         let status: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
-        if (0..2).all(|index| status["members"][index]["clock_offset_ms"] == 0) { Ok(()) } else { Err(out) }
+        (0..2).all(|index| status["members"][index]["clock_offset_ms"] == 0).ok_or(out)
     });
 }

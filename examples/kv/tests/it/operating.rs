@@ -112,7 +112,7 @@ impl Machines {
         }
         until("pinned nodes", || {
             let printed = machines.shell("kv put greeting hello && kv status");
-            if printed.contains("pinned to it: all nodes") { Ok(()) } else { Err(printed) }
+            printed.contains("pinned to it: all nodes").ok_or(printed)
         });
         machines
     }
@@ -196,7 +196,7 @@ impl Machines {
                 until(&format!("{line:?} of {heading:?} to print {}", self.here(&prints)), || {
                     let printed = self.shell(&command);
                     self.learn_cluster_id(&prints, &printed);
-                    if fits(&self.here(&prints), &printed) { Ok(()) } else { Err(printed) }
+                    fits(&self.here(&prints), &printed).ok_or(printed)
                 });
                 continue;
             } else {
@@ -283,7 +283,7 @@ sections! {
         fs::write(machines.here("/backup/values"), format!("key\t{value}\n").repeat(16)).unwrap();
         until("the disk to be full", || {
             let printed = machines.shell(&machines.here("kv import /backup/values --format tsv"));
-            if printed.contains("nearly full") { Ok(()) } else { Err(printed) }
+            printed.contains("nearly full").ok_or(printed)
         });
     };
     certificates_are_renewed: "New certificates";
@@ -293,7 +293,7 @@ sections! {
         fs::write(&snapshots, "not a directory").unwrap();
         until("a failed build", || {
             let printed = machines.shell(&machines.here("kv snapshot --node node3:7001"));
-            if printed.contains("Not a directory") { Ok(()) } else { Err(printed) }
+            printed.contains("Not a directory").ok_or(printed)
         });
     };
     slow_writes_are_explained: "Writes are slow";
@@ -389,7 +389,7 @@ fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers(
         let ids = cluster.nodes.iter().map(|node| node.id);
         let told: Vec<String> =
             ids.map(|id| cluster.status_of(id)["status"]["conditions"].to_string()).collect();
-        if told.iter().all(|told| told.contains(what)) { Ok(()) } else { Err(format!("{told:?}")) }
+        told.iter().all(|told| told.contains(what)).ok_or_else(|| format!("{told:?}"))
     };
     let reads = |cluster: &Cluster, key: &str| {
         cluster.kv(&["put", "new", "1"]).fails(5, "nearly full");
@@ -412,7 +412,7 @@ fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers(
 
     until("a disk to be nearly full", || {
         let ended = cluster.kv_with_input(&["import", "-"], eight_values().as_bytes());
-        if ended.err.contains(NEARLY_FULL) { Ok(()) } else { Err(format!("{ended:?}")) }
+        ended.err.contains(NEARLY_FULL).ok_or_else(|| format!("{ended:?}"))
     });
     // Half of each reserve is kept for that.
     cluster.nodes.iter().for_each(fill);
@@ -490,7 +490,7 @@ fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
     cluster.nodes.push(small);
     let says = |cluster: &Cluster, what: &str| {
         let said = cluster.kv(&["status"]).out;
-        if said.contains(what) { Ok(()) } else { Err(said) }
+        said.contains(what).ok_or(said)
     };
     until("the disk to be nearly full", || {
         cluster.kv_with_input(&["import", "-"], eight_values().as_bytes()).ok();

@@ -104,7 +104,7 @@ fn recover_picks_most_up_to_date_survivor() {
     let members = &cluster.nodes[..4];
     until("the running nodes to apply the write", || {
         let applied = members.iter().all(|node| node.kv(&["get", "a", "--local"]).out == "2\n");
-        if applied { Ok(()) } else { Err("not yet".into()) }
+        applied.ok_or_else(|| "not yet".into())
     });
     for node in &mut cluster.nodes[..4] {
         node.kill();

@@ -157,7 +157,7 @@ fn status_explains_a_moved_node_that_still_counts_for_the_quorum() {
         let out = cluster.nodes[leader].kv(&["status"]).out;
         let is_explained =
             out.contains("if it has moved, run `member address`") && out.contains("the cluster survives");
-        if is_explained { Ok(()) } else { Err(out) }
+        is_explained.ok_or(out)
     });
     cluster.nodes[other].kill();
     cluster.nodes[leader].kv(&["put", "after", "the loss"]).ok();
@@ -367,14 +367,14 @@ fn status_shows_priorities_and_why_the_preferred_node_does_not_lead() {
     let await_remark = |cluster: &Cluster, text: &str| {
         until(text, || {
             let status = cluster.kv(&["status"]).out;
-            status.contains(text).then_some(()).ok_or(status)
+            status.contains(text).ok_or(status)
         });
     };
     await_remark(&cluster, "election priorities: 5 for node 3\n");
     await_remark(&cluster, "node 3 has a higher priority, but does not lead: it is unreachable");
     until("the priority in JSON", || {
         let status = cluster.kv(&["status", "--json"]).out;
-        status.contains(r#""priority":5"#).then_some(()).ok_or(status)
+        status.contains(r#""priority":5"#).ok_or(status)
     });
     cluster.nodes[2].start(&[]);
     await_remark(&cluster, "has other election priorities");

@@ -111,7 +111,7 @@ fn unauthenticated_client_is_rejected_with_reason() {
     certs.add(&["--days", "0"]);
     until("the certificate to expire", || {
         let result = put(&certs.args("client"), &["--timeout", "1"]);
-        if result.err.contains("it has expired") { Ok(()) } else { Err(format!("{result:?}")) }
+        result.err.contains("it has expired").ok_or_else(|| format!("{result:?}"))
     });
 }
 
@@ -463,7 +463,7 @@ fn tls_faults_appear_in_the_fencing_log_and_the_status() {
     fs::write(node.dir.join("fence-targets"), format!("{} {}\n", "7".repeat(32), old.address)).unwrap();
     node.start(&as_strs(&args));
     let shows = |words: &[&str], text: String| {
-        if text.lines().any(|line| words.iter().all(|word| line.contains(word))) { Ok(()) } else { Err(text) }
+        text.lines().any(|line| words.iter().all(|word| line.contains(word))).ok_or(text)
     };
     until("a closed port", || shows(&["INFO", "cannot fence"], node.log()));
     old.start(&[&["--join"], &*as_strs(&other.args("node-2"))].concat());

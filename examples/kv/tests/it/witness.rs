@@ -32,7 +32,7 @@ pub(crate) fn write(cluster: &Cluster, count: usize) {
 fn until_status_has(cluster: &Cluster, phrases: &[&str]) {
     until(phrases[0], || {
         let text = cluster.kv(&["status"]).out;
-        if phrases.iter().all(|phrase| text.contains(phrase)) { Ok(()) } else { Err(text) }
+        phrases.iter().all(|phrase| text.contains(phrase)).ok_or(text)
     });
 }
 

@@ -16,7 +16,7 @@ use crate::page::get;
 struct Site(TempDir);
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let result = poll_blocking(TIMEOUT, Duration::from_millis(100), || holds().then_some(()).ok_or(()));
+    let result = poll_blocking(TIMEOUT, Duration::from_millis(100), || holds().ok_or(()));
     assert!(result.is_ok(), "still waiting for {what}");
 }
 

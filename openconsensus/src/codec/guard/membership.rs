@@ -86,5 +86,5 @@ fn check<C: TypeConfig>(round_trip: RoundTrip<C>, original: &Membership<C>) -> R
         ("the ancestors", ancestors == read.ancestors),
     ];
     let lost: Vec<_> = fields.iter().filter(|(_, is_kept)| !is_kept).map(|(field, _)| *field).collect();
-    if lost.is_empty() { Ok(()) } else { Err(CodecError(format!("it loses {}", lost.join(" and ")))) }
+    lost.is_empty().ok_or_else(|| CodecError(format!("it loses {}", lost.join(" and "))))
 }

@@ -138,7 +138,7 @@ mod tests {
             eventually(phrase, || {
                 let (membership, health) = current();
                 let all = conditions(&membership, &health);
-                all.iter().any(|condition| condition.text.contains(phrase)).then_some(()).ok_or(all)
+                all.iter().any(|condition| condition.text.contains(phrase)).ok_or(all)
             })
             .await;
         };

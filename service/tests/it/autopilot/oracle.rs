@@ -108,7 +108,7 @@ impl Oracle {
         before: &Membership<Kv>,
         after: &Membership<Kv>,
     ) -> Result<(), &'static str> {
-        let require = |holds: bool, violation| holds.then_some(()).ok_or(violation);
+        let require = |holds: bool, violation| holds.ok_or(violation);
         let (promoted, unseated) = (after.voters() - before.voters(), before.voters() - after.voters());
         let removed = &(&staying(before) - &staying(after)) | &unseated;
         require(!removed.contains(&leader), "removed itself")?;

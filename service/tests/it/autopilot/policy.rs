@@ -70,7 +70,7 @@ fn count(members: &BTreeMap<u64, Status>, status: Status) -> usize {
 }
 
 fn check_change(target: usize, view: &View, decision: &Decision) -> Result<(), &'static str> {
-    let require = |holds: bool, violation| holds.then_some(()).ok_or(violation);
+    let require = |holds: bool, violation| holds.ok_or(violation);
     let (promoted, removed) = effect(decision);
     let status = |id: &u64| view.voters.get(id).or(view.learners.get(id));
     // No member is added or demoted, so this bounds the number of changes.

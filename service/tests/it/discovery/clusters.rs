@@ -121,7 +121,7 @@ async fn assert_member_rejects_clients(pods: &Pods, pod: usize) {
     let line = ["query", r#""n""#, "--local", "--timeout=1", "--endpoints", &pods.addresses[pod]];
     let rejected = async || {
         let error = query(Cli::try_parse_from(line).unwrap().args).await.unwrap_err();
-        if error.text.contains("serves no clients") { Ok(()) } else { Err(error) }
+        error.text.contains("serves no clients").ok_or(error)
     };
     poll(TIMEOUT, INTERVAL, rejected).await.unwrap();
 }

@@ -346,7 +346,7 @@ async fn only_good_copy_stays_stopped_and_is_named_after_the_others_are_rolled_b
     let is_named = async || {
         let remarks = pods.remarks().await;
         let text = format!("node {id} is unhealthy: it has stopped, because it has committed entries");
-        if remarks.contains(&text) { Ok(()) } else { Err(remarks) }
+        remarks.contains(&text).ok_or(remarks)
     };
     openconsensus_harness::poll(TIMEOUT, crate::common::INTERVAL, is_named).await.unwrap();
     pods.stop(0..2).await;

@@ -133,7 +133,7 @@ impl Pods {
     pub(super) async fn await_text(&self, pod: usize, path: &'static str, text: &str) {
         let check = async || {
             let response = self.fetch(pod, path).await;
-            if response.contains(text) { Ok(()) } else { Err(response) }
+            response.contains(text).ok_or(response)
         };
         poll(TIMEOUT, INTERVAL, check).await.expect(text);
     }
@@ -188,7 +188,7 @@ impl Pods {
             let leader = self.leader().ok_or("no leader")?;
             let changed = leader.raft().change_membership(change.clone(), None).await;
             let is_done = is_done(&leader.raft().metrics().latest().membership.membership);
-            if is_done { Ok(()) } else { Err(format!("{changed:?}")) }
+            is_done.ok_or_else(|| format!("{changed:?}"))
         };
         poll(TIMEOUT, INTERVAL, attempt).await.unwrap();
     }

@@ -319,7 +319,7 @@ fn fsyncs_by_entries_bytes_idle_time_and_on_drop() {
     eventually_blocking("the idle fsync", || {
         let crashed = open(&synced.crash_point().strict(), &never);
         let durable = KvReader::new(&crashed).last_applied().unwrap().index;
-        (durable == 5).then_some(()).ok_or(durable)
+        (durable == 5).ok_or(durable)
     });
     let dropped = disk.with_space(None);
     apply(&mut open(&dropped, &never), numbered(0..5));

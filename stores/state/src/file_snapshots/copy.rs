@@ -62,7 +62,7 @@ impl<'a> CopyTarget<'a> {
     }
 
     pub(super) fn check_wanted(&self) -> io::Result<()> {
-        if (self.is_wanted)() { Ok(()) } else { Err(io::Error::other("the build was cancelled")) }
+        (self.is_wanted)().ok_or_else(|| io::Error::other("the build was cancelled"))
     }
 
     /// Lists, checksums and fsyncs the copy.

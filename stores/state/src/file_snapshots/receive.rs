@@ -109,11 +109,7 @@ impl Writer {
             }
             self.at += 1;
         }
-        if bytes.is_empty() {
-            Ok(())
-        } else {
-            Err(invalid_data("the snapshot continues after its last file"))
-        }
+        bytes.is_empty().ok_or_else(|| invalid_data("the snapshot continues after its last file"))
     }
 
     /// Consumes the entry's share of `bytes`, and returns whether the entry is complete.

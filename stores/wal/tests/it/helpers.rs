@@ -175,7 +175,7 @@ pub(crate) fn wait_for_mark(disk: &SimDisk) {
         walk(&SimDisk::with(disk.all_bytes()), visit).unwrap();
         is_marked
     };
-    openconsensus_tests::eventually_blocking("the idle mark", || is_marked().then_some(()).ok_or(()));
+    openconsensus_tests::eventually_blocking("the idle mark", || is_marked().ok_or(()));
 }
 
 /// Runs `calls`, and pauses the writer thread at each completion until the next call is in its queue.

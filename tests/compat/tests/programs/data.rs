@@ -119,7 +119,7 @@ async fn released_fence_histories_keep_their_nodes_from_serving() {
             kv.serve("kv-history-foreign", &format!("--id 3 {} {SMALL}", beside(separate))).await;
         until("the node to refuse clients", async || {
             let log = server.process.read_log().unwrap();
-            log.contains("its --peers leads to cluster").then_some(()).ok_or(log)
+            log.contains("its --peers leads to cluster").ok_or(log)
         })
         .await;
         server.stop().await;
@@ -182,7 +182,7 @@ async fn a_node_that_a_released_autopilot_has_removed_returns() {
         until("the removed node to have the pairs again", async || {
             let members = kv.try_run(&format!("member list --endpoints {peers}")).await?;
             let pairs = kv.try_run(&format!("scan --local --limit 1000 --endpoints {EVICTED}")).await?;
-            (members.contains(EVICTED) && pairs == expected).then_some(()).ok_or(members)
+            (members.contains(EVICTED) && pairs == expected).ok_or(members)
         })
         .await;
     }

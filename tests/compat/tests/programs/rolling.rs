@@ -55,7 +55,7 @@ impl Load {
         until("more writes", async || {
             assert!(!self.writers.iter().any(JoinHandle::is_finished), "a write failed");
             let now = self.counts();
-            now.iter().zip(before).all(|(now, before)| before + 10 <= *now).then_some(()).ok_or(now)
+            now.iter().zip(before).all(|(now, before)| before + 10 <= *now).ok_or(now)
         })
         .await;
     }
@@ -93,7 +93,7 @@ impl<'a> Cluster<'a> {
             until("three voters", async || {
                 let membership = cluster.status(node).await.membership.unwrap_or_default();
                 let voters = membership.members.iter().filter(|member| member.kind == "voter").count();
-                (voters == 3 && !membership.joint).then_some(()).ok_or(membership)
+                (voters == 3 && !membership.joint).ok_or(membership)
             })
             .await;
         }
@@ -148,7 +148,7 @@ impl<'a> Cluster<'a> {
             self.admin.snapshot(&self.addresses[leader]).await.unwrap();
             self.admin.purge(&self.addresses[leader], None).await.unwrap();
             let purged = self.status(leader).await.purged_index;
-            (before.last_index <= purged).then_some(()).ok_or(purged)
+            (before.last_index <= purged).ok_or(purged)
         })
         .await;
         self.nodes[follower] = self.serve(follower, self.nodes[follower].0).await;
@@ -156,7 +156,7 @@ impl<'a> Cluster<'a> {
             let sent = self.status(leader).await.counters.unwrap().snapshots_sent
                 - before.counters.unwrap().snapshots_sent;
             let installed = self.status(follower).await.counters.unwrap().snapshots_installed;
-            (0 < sent && 0 < installed).then_some(()).ok_or((sent, installed))
+            (0 < sent && 0 < installed).ok_or((sent, installed))
         })
         .await;
         self.catch_up(follower).await;
@@ -227,10 +227,7 @@ async fn a_full_stop_upgrades_killed_nodes_and_loses_no_write() {
     let before = cluster.status(0).await.last_index;
     load.advance().await;
     let is_told = |node: usize| cluster.nodes[node].1.process.read_log().unwrap().contains("stop all nodes");
-    until("the remedy in the logs", async || {
-        (is_told(0) && (is_told(1) || is_told(2))).then_some(()).ok_or(())
-    })
-    .await;
+    until("the remedy in the logs", async || (is_told(0) && (is_told(1) || is_told(2))).ok_or(())).await;
     assert_eq!(cluster.status(0).await.last_index, before, "it has accepted entries of the earlier release");
 
     for (_, server) in &mut cluster.nodes {

@@ -244,7 +244,7 @@ impl DurableCluster {
                 return Err(applied);
             }
             assert!(views.iter().all(|view| *view == views[0]), "the rows differ at index {}", applied[0]);
-            (views[0].1 == self.expected).then_some(()).ok_or(applied)
+            (views[0].1 == self.expected).ok_or(applied)
         })
         .await;
     }
@@ -286,8 +286,7 @@ async fn run_scenario<S: Store>() {
     cluster.network.heal();
     cluster.converge().await;
     let metrics = cluster.nodes[&lagging].raft.metrics();
-    eventually("a later snapshot", || (before < metrics.latest().snapshot.index).then_some(()).ok_or(()))
-        .await;
+    eventually("a later snapshot", || (before < metrics.latest().snapshot.index).ok_or(())).await;
 
     // So do a restarted follower, and a new learner.
     let restarted = cluster.follower().await;
@@ -296,7 +295,7 @@ async fn run_scenario<S: Store>() {
     cluster.write(10..80, "stopped").await;
     for Node { raft, .. } in cluster.nodes.values() {
         let is_purged = || before + 25 < raft.metrics().latest().purged.index;
-        eventually("a purged log", || is_purged().then_some(()).ok_or(())).await;
+        eventually("a purged log", || is_purged().ok_or(())).await;
     }
     cluster.start::<S>([restarted, 4]).await;
     cluster.leader().await.add_learner(4, address(4), Some(TIMEOUT)).await.unwrap();

@@ -126,7 +126,7 @@ impl Nodes {
         let last = metrics.iter().map(|node| node.latest().last).max().expect("a node is running");
         eventually("purged logs", || {
             let purged: Vec<_> = metrics.iter().map(|node| node.latest().purged).collect();
-            if purged.iter().all(|purged| last < *purged) { Ok(()) } else { Err((last, purged)) }
+            purged.iter().all(|purged| last < *purged).ok_or((last, purged))
         })
         .await;
     }
@@ -329,7 +329,7 @@ async fn known_bug_node_joins_only_one_cluster() {
         eventually("a leader that is ready", || {
             let metrics = raft.metrics().latest();
             let is_ready = metrics.leader.is_some() && metrics.applied.term == metrics.term;
-            if is_ready { Ok(()) } else { Err(metrics) }
+            is_ready.ok_or(metrics)
         })
         .await;
     }
@@ -343,7 +343,7 @@ async fn known_bug_node_joins_only_one_cluster() {
     eventually("node 2 to follow", || {
         let metrics = second.metrics().latest();
         let follows = metrics.leader == Some(1) && metrics.membership.membership.is_member(2);
-        if follows { Ok(()) } else { Err(metrics) }
+        follows.ok_or(metrics)
     })
     .await;
     assert!(!second.metrics().latest().membership.membership.is_member(3));

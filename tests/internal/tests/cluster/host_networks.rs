@@ -30,7 +30,7 @@ async fn check(hosts: &Hosts, addresses: &BTreeMap<u64, String>) {
         raft.skip_start_wait();
         raft.initialize([(1, addresses[&1].clone())].into()).await.unwrap();
         raft.add_learner(2, addresses[&2].clone(), None).await.unwrap();
-        eventually("quiescence", || raft.metrics().latest().is_resting.then_some(()).ok_or("awake")).await;
+        eventually("quiescence", || raft.metrics().latest().is_resting.ok_or("awake")).await;
     }
     // Group 2 keeps the digests nonzero, so only their buckets reveal the failure.
     hosts[&2].get(1).unwrap().shutdown().await;

@@ -106,7 +106,7 @@ impl Hosts {
             for (group, raft) in host.nodes() {
                 eventually(&format!("group {group} to quiesce on host {id}"), || {
                     let metrics = raft.metrics().latest();
-                    if metrics.is_resting { Ok(()) } else { Err(metrics) }
+                    metrics.is_resting.ok_or(metrics)
                 })
                 .await;
             }
@@ -429,8 +429,7 @@ async fn invitation_does_not_reopen_node_during_removal() {
     assert!(host.get(7).is_some(), "removing another node id must have no effect");
     let removing = host.remove(7, 1);
     let invite = async {
-        eventually("the node to stop", || if host.get(7).is_none() { Ok(()) } else { Err("still running") })
-            .await;
+        eventually("the node to stop", || host.get(7).is_none().ok_or("still running")).await;
         let mut invitation = Message::new(
             1,
             Body::IdentityRequest {

@@ -46,7 +46,7 @@ async fn wait_for_voters(cluster: &Cluster, id: u64, voters: &[u64]) {
     eventually("the membership", || {
         let metrics = cluster.metrics(id);
         let is_seen = !metrics.membership.membership.is_joint() && voters_of(cluster, id) == voters;
-        if is_seen { Ok(()) } else { Err(metrics) }
+        is_seen.ok_or(metrics)
     })
     .await;
 }
@@ -198,7 +198,7 @@ async fn next_leader_completes_joint_change() {
     for id in cluster.running() {
         eventually("the joint membership to arrive", || {
             let membership = cluster.metrics(id).membership.clone();
-            if membership.membership.is_joint() { Ok(()) } else { Err(membership) }
+            membership.membership.is_joint().ok_or(membership)
         })
         .await;
     }

@@ -151,7 +151,7 @@ async fn rejects_learner_that_lost_its_data() {
     cluster.start(4).await;
     eventually("the leader to detect the data loss", || {
         let peer = cluster.metrics(leader).peers[&4].clone();
-        if peer.replaced { Ok(()) } else { Err(peer) }
+        peer.replaced.ok_or(peer)
     })
     .await;
     let used = ChangeMembershipError::Join(JoinError::IdUsed { id: 4 });

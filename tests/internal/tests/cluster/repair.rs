@@ -238,7 +238,7 @@ async fn old_quorum_stops_and_keeps_its_data_when_it_calls_the_recovered_cluster
     eventually("the old nodes to be fenced", || {
         let stopped = [1, 2].map(|id| cluster.metrics(id).fatal.clone());
         let are_fenced = stopped.iter().all(|it| matches!(it, Some(openconsensus::Fatal::Fenced(_))));
-        if are_fenced { Ok(()) } else { Err(format!("{stopped:?}")) }
+        are_fenced.ok_or_else(|| format!("{stopped:?}"))
     })
     .await;
     let metrics = cluster.metrics(3);

@@ -115,7 +115,7 @@ async fn follower_gets_snapshot_for_purged_entries() {
             let metrics = cluster.metrics(leader);
             let is_done = metrics.counters.snapshots_sent == 1
                 && metrics.peers[&lagging].progress == ProgressName::Replicate;
-            if is_done { Ok(()) } else { Err(metrics) }
+            is_done.ok_or(metrics)
         })
         .await;
         // The installed snapshot survives a crash.

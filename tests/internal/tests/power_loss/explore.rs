@@ -159,5 +159,5 @@ fn describe(point: &Point) -> String {
 }
 
 pub(super) fn ensure(condition: bool, otherwise: impl Into<String>) -> io::Result<()> {
-    if condition { Ok(()) } else { Err(io::Error::other(otherwise.into())) }
+    condition.ok_or_else(|| io::Error::other(otherwise.into()))
 }

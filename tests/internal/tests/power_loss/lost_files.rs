@@ -61,7 +61,7 @@ pub(super) fn assert_losses_are_noticed<S: Store>() {
     let sample = super::temporary().unwrap();
     let (node, dir) = (used::<S>(sample.path()), sample.path().join("cluster/node"));
     // Each copy would resume an unfinished compaction, and so not be idle.
-    eventually_blocking("the end of compaction", || (!S::is_compacting(&dir)).then_some(()).ok_or(()));
+    eventually_blocking("the end of compaction", || (!S::is_compacting(&dir)).ok_or(()));
     drop(node);
     let copy = |root: &Path| {
         for path in paths(sample.path()) {

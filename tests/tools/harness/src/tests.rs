@@ -34,7 +34,7 @@ fn exists(pid: u32) -> bool {
 
 async fn wait_for_text(path: &Path, text: &str) {
     let read = || fs::read_to_string(path).unwrap();
-    eventually(text, || read().contains(text).then_some(()).ok_or_else(read)).await;
+    eventually(text, || read().contains(text).ok_or_else(read)).await;
 }
 
 #[test]
@@ -74,7 +74,7 @@ async fn paused_process_continues_on_resume() {
     let bytes = || process.read_log().unwrap().len();
     let paused = bytes();
     process.resume().unwrap();
-    eventually("more output", || (paused < bytes()).then_some(()).ok_or(())).await;
+    eventually("more output", || (paused < bytes()).ok_or(())).await;
     process.kill().await.unwrap();
     assert!(process.pause().is_ok() && process.resume().is_ok());
 }

@@ -286,7 +286,7 @@ impl State {
     /// The oracle: a full voter with the log can be elected, and can commit.
     fn check(&self) -> Result<(), String> {
         let is_available = self.leaders().any(|leader| self.has_zones(leader));
-        if is_available { Ok(()) } else { Err(format!("the quorum or the data is lost: {self:?}")) }
+        is_available.ok_or_else(|| format!("the quorum or the data is lost: {self:?}"))
     }
 
     /// A node with a wrong address still follows its leader, over the connection that it opens itself.

@@ -139,7 +139,7 @@ impl RaftStateMachine<Kv> for Store {
 impl Database {
     fn read_table(&self) -> io::Result<()> {
         let is_intact = fs::read(self.dir.join("table"))? == TABLE;
-        if is_intact { Ok(()) } else { Err(io::Error::other("the table is corrupt")) }
+        is_intact.ok_or_else(|| io::Error::other("the table is corrupt"))
     }
 
     fn copy_to(&self, target: &CopyTarget<'_>) -> io::Result<AppliedState<Kv>> {

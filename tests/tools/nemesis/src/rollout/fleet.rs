@@ -176,7 +176,7 @@ impl<'a> Fleet<'a> {
         let tls = self.tls_flags("certs").filter(|_| is_client && self.scenario.has_tls);
         // The proxies run on other threads of the runtime meanwhile.
         let output = Command::new(&self.rollout.program).args(args).args(tls).output().map_err(message)?;
-        if output.status.success() { Ok(()) } else { Err(format!("{args:?} has failed: {output:?}")) }
+        output.status.success().ok_or_else(|| format!("{args:?} has failed: {output:?}"))
     }
 
     pub(super) fn client_options(&self) -> Result<ClientOptions, Error> {
@@ -201,7 +201,7 @@ impl<'a> Fleet<'a> {
         let route = &self.rollout.route;
         let responses = futures::future::join_all(self.nodes.iter_mut().map(|node| node.probe(route))).await;
         let unready: Vec<Error> = responses.into_iter().filter_map(Result::err).collect();
-        if unready.is_empty() { Ok(()) } else { Err(unready.join("; ")) }
+        unready.is_empty().ok_or_else(|| unready.join("; "))
     }
 
     pub(super) fn has_panicked(&self) -> bool {

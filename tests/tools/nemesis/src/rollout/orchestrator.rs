@@ -151,9 +151,8 @@ impl Orchestrator<'_> {
 
     /// Waits until all clients use the current endpoints.
     pub(super) async fn await_clients(&self) -> Result<(), Error> {
-        let is_adopted = async || {
-            self.endpoints.is_adopted().then_some(()).ok_or("a client hangs while all nodes are ready")
-        };
+        let is_adopted =
+            async || self.endpoints.is_adopted().ok_or("a client hangs while all nodes are ready");
         Ok(poll(WRITE_DEADLINE, POLL_INTERVAL, is_adopted).await?)
     }
 
@@ -182,7 +181,7 @@ impl Orchestrator<'_> {
 
     pub(super) async fn require_write(&self, load: &Load<LeaseModel>, when: &str) -> Result<(), Error> {
         let is_acknowledged = load.wait_for_write(load.now(), WRITE_DEADLINE).await;
-        is_acknowledged.then_some(()).ok_or(format!("no write commits within {WRITE_DEADLINE:?} {when}"))
+        is_acknowledged.ok_or_else(|| format!("no write commits within {WRITE_DEADLINE:?} {when}"))
     }
 
     pub(super) async fn require_ready(&mut self, when: &str) -> Result<(), Error> {
