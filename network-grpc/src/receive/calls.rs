@@ -129,6 +129,8 @@ impl<C: TypeConfig> Drop for Call<C> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures::{FutureExt, StreamExt};
     use openconsensus::wire::Body;
 
@@ -171,7 +173,7 @@ mod tests {
         )];
         (0..1000).for_each(|_| calls.respond(1, &response));
         calls.respond(2, &response);
-        assert!(matches!(responses.next().now_or_never(), Some(Some(_))));
+        assert_matches!(responses.next().now_or_never(), Some(Some(_)));
         drop(foreign);
         let queued = responses.count().now_or_never().expect("the call has ended");
         assert!(

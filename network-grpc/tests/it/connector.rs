@@ -1,9 +1,9 @@
 //! A custom `Connector` and a custom tonic server. These tests use no sockets.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{assert_matches, io};
 
 use async_trait::async_trait;
 use futures::channel::mpsc;
@@ -143,7 +143,7 @@ async fn custom_check_rejects_impersonation() {
     assert!(error.text.contains("node 2 rejects node 3: its certificate is that of node 1"), "{error}");
     let data = snapshot_stream(stream::iter([Ok(vec![3; 100].into())]));
     let sent = three.send_snapshot(2, &address, install_snapshot(3, Some(100)), data).await;
-    assert!(matches!(sent, Err(NetworkError::Refused(_))), "{sent:?}");
+    assert_matches!(sent, Err(NetworkError::Refused(_)));
     one.send(2, Some(&address), vec![heartbeat(1)]);
     recorder
         .until("the node with the matching certificate", |received| received.urgent.contains_key(&1))

@@ -1,5 +1,6 @@
 //! A node that is started on the network of another node id.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use openconsensus::{
@@ -40,7 +41,7 @@ async fn mismatched_network_id_is_rejected_if_node_has_peers() {
     let entry = Entry::new(LogId::new(last.term, last.index + 1), Payload::Membership(pair));
     writer.append(vec![entry].into(), 0).await.unwrap();
     let error = start(2).await.unwrap_err();
-    assert!(matches!(error, StartError::WrongId(_)), "{error}");
+    assert_matches!(error, StartError::WrongId(_), "{error}");
     assert!(error.to_string().contains("node 1 was given the network of node 2"), "{error}");
 }
 

@@ -1,7 +1,7 @@
 //! Snapshot transfers that are interrupted, corrupt or stalled. The conformance suite checks complete and rejected
 //! ones.
 
-use std::io;
+use std::{assert_matches, io};
 
 use bytes::Bytes;
 use futures::channel::mpsc;
@@ -138,7 +138,7 @@ async fn receiver_shutdown_aborts_transfer() {
     let Node { serving, recorder, .. } = b;
     serving.shutdown().await;
     let result = tokio::time::timeout(DEADLINE, transfer).await.unwrap().unwrap();
-    assert!(matches!(result, Err(NetworkError::Aborted(_))), "{result:?}");
+    assert_matches!(result, Err(NetworkError::Aborted(_)));
     recorder.until("the broken snapshot", |received| received.snapshots.len() == 1).await;
     assert!(recorder.received().snapshots[0].is_err());
 }

@@ -8,10 +8,10 @@ mod renewal;
 mod revocation;
 mod roles;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{assert_matches, fs};
 
 use bytes::Bytes;
 use futures::stream;
@@ -352,8 +352,8 @@ fn error_names_unusable_file() {
         assert!(error.contains(name) && error.contains(reason), "{reason}: {error}");
     }
     let missing = TlsConfig { ca: "/nowhere/ca.pem".into(), ..files.config(CLUSTER) };
-    assert!(matches!(Tls::new(missing), Err(TlsError::Read { .. })));
-    assert!(matches!(Tls::new(files.config("Test")), Err(TlsError::Name(_))));
+    assert_matches!(Tls::new(missing), Err(TlsError::Read { .. }));
+    assert_matches!(Tls::new(files.config("Test")), Err(TlsError::Name(_)));
     let invalid_age = TlsConfig { connection_age_ms_max: 10, ..files.config(CLUSTER) };
-    assert!(matches!(Tls::new(invalid_age), Err(TlsError::Config(_))));
+    assert_matches!(Tls::new(invalid_age), Err(TlsError::Config(_)));
 }

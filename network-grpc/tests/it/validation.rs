@@ -1,5 +1,7 @@
 //! Validation of handshakes, requests and settings. A raw client sends what a correct node never would.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use openconsensus::ByteForm;
@@ -262,7 +264,7 @@ async fn bind_error_names_address() {
     let first = GrpcServer::bind("127.0.0.1:0").await.unwrap();
     let address = first.local_addr().to_string();
     let error = GrpcServer::bind(&address).await.unwrap_err();
-    assert!(matches!(error, BindError::Occupied { .. }), "{error:?}");
+    assert_matches!(error, BindError::Occupied { .. });
     assert_eq!(
         error.to_string(),
         format!("cannot listen on {address}: the port is in use; stop what uses it, or choose another port")
@@ -276,7 +278,7 @@ async fn plaintext_is_served_only_on_loopback_unless_insecure() {
     GrpcServer::bind("127.0.0.1:0").await.unwrap().check(&config()).unwrap();
     let server = GrpcServer::bind("0.0.0.0:0").await.unwrap();
     let error = server.check(&config()).unwrap_err();
-    assert!(matches!(error, BindError::Plaintext { address } if address == server.local_addr()), "{error:?}");
+    assert_matches!(error, BindError::Plaintext { address } if address == server.local_addr());
     server.serve_clients(&GrpcConfig { insecure: true, ..config() }, Services::default()).shutdown().await;
 }
 
@@ -292,7 +294,7 @@ async fn serving_plaintext_beyond_loopback_panics() {
 async fn network_rejects_invalid_config() {
     let wrong = GrpcConfig { queue_messages_max: 0, ..config() };
     let error = GrpcNetwork::<Blob, PostcardCodec>::new(wrong, 1).unwrap_err();
-    assert!(matches!(&error, NewNetworkError::Config(error) if error.name == "queue_messages_max"));
+    assert_matches!(&error, NewNetworkError::Config(error) if error.name == "queue_messages_max");
 }
 
 #[test]

@@ -74,6 +74,7 @@ pub(crate) fn raised_to<C: TypeConfig>(saved: HardState<C>, term: Term) -> HardS
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use super::*;
@@ -96,7 +97,7 @@ mod tests {
             assert!(Message::<U64>::new(term.unwrap() + 100_000_000, Body::TimeoutNow).check(0).is_ok());
         }
         for floor in [FIRST_TERM_MAX, Term::MAX] {
-            assert!(matches!(first(floor, 0), Err(RepairError::TermTooHigh { .. })));
+            assert_matches!(first(floor, 0), Err(RepairError::TermTooHigh { .. }));
         }
     }
 }

@@ -6,6 +6,8 @@ mod files;
 mod kills;
 mod leases;
 
+use std::assert_matches;
+
 use futures::StreamExt;
 use futures::channel::mpsc;
 use openconsensus_harness::poll;
@@ -82,6 +84,6 @@ async fn comparison_without_a_leader_ends_at_the_timeout() {
     let node = builder(dir.path(), "127.0.0.1:0").wait_to_be_added().start().await.unwrap();
     let admin = Admin::new(vec![node.address().into()], options()).with_timeout(10 * INTERVAL);
     let compared = timeout(TIMEOUT, admin.compare(10 * TIMEOUT)).await.unwrap();
-    assert!(matches!(compared, Err(ClientError::Unavailable { .. })), "{compared:?}");
+    assert_matches!(compared, Err(ClientError::Unavailable { .. }));
     node.shutdown().await;
 }

@@ -10,6 +10,7 @@ mod shedding;
 mod status;
 mod subscriptions;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex};
 use std::task::{Context, Poll};
@@ -253,7 +254,7 @@ async fn each_read_mode_asks_for_no_more_than_it_needs() {
         Freshness::Entry(index + 100),
     ];
     for result in join_all(modes.map(|mode| brief.query_with(&name, mode))).await {
-        assert!(matches!(result, Err(ClientError::Unavailable { .. })), "{result:?}");
+        assert_matches!(result, Err(ClientError::Unavailable { .. }));
     }
 }
 
@@ -330,7 +331,7 @@ async fn dropped_node_stops_although_a_handle_exists() {
     let handle = NodeHandle::clone(&node);
     drop(node);
     let read = handle.raft().read().await;
-    assert!(matches!(read, Err(openconsensus::ReadError::Fatal(_))), "{read:?}");
+    assert_matches!(read, Err(openconsensus::ReadError::Fatal(_)));
 }
 
 #[test]

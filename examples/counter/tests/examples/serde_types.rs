@@ -1,5 +1,6 @@
 //! Ordinary serde types on a durable cluster: each works, or is rejected before it is appended.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
@@ -156,8 +157,9 @@ async fn postcard_rejects_what_it_cannot_read_back_and_replicas_agree_on_the_res
             (Command::Local, "skipped variant"),
         ] {
             for error in rejections(raft, command).await {
-                assert!(
-                    matches!(&error, WriteError::Unencodable { reason } if reason.contains(cause)),
+                assert_matches!(
+                    &error,
+                    WriteError::Unencodable { reason } if reason.contains(cause),
                     "{error}"
                 );
             }
@@ -204,7 +206,7 @@ async fn the_limit_of_the_network_rejects_a_large_command_and_splits_a_large_app
     let cluster = Cluster::start(MessagePackCodec, dir.path(), free_ports(), 2).await;
     let text = |bytes: u64| Command::Text("x".repeat(bytes as usize));
     for error in rejections(cluster.leader(), text(MESSAGE_BYTES)).await {
-        assert!(matches!(error, WriteError::TooLarge { .. }), "{error}");
+        assert_matches!(error, WriteError::TooLarge { .. }, "{error}");
     }
     cluster.leader().write_many(vec![text(MESSAGE_BYTES - 530); 7]).await.unwrap();
     assert_eq!(cluster.finish().await.len(), 7);

@@ -1,8 +1,8 @@
 //! Bad input and misconfiguration are rejected with an actionable error, and no data is lost.
 
-use std::fs;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{assert_matches, fs};
 
 use openconsensus_harness::Child;
 
@@ -305,7 +305,7 @@ fn full_disk_stops_node_without_losing_acknowledged_writes() {
         acknowledged += 1;
         assert!(acknowledged < 1000, "the disk never filled up");
     };
-    assert!(matches!(last.code, Some(3 | 4)), "{last:?}");
+    assert_matches!(last.code, Some(3 | 4), "{last:?}");
     assert!(0 < acknowledged);
     assert_eq!(node.wait().code(), Some(6));
     assert!(node.log().contains("the node has stopped"), "{}", node.log());
@@ -335,7 +335,7 @@ fn write_is_not_acknowledged_without_quorum() {
         cluster.nodes[other].kill();
     }
     let result = cluster.nodes[leader].kv(&["put", "k", "v", "--timeout", "1"]);
-    assert!(matches!(result.code, Some(3 | 4)), "{result:?}");
+    assert_matches!(result.code, Some(3 | 4), "{result:?}");
     cluster.nodes[leader].kv(&["get", "started", "--timeout", "1"]).fails(3, "no node could serve");
     assert_eq!(cluster.nodes[leader].kv(&["get", "started", "--local"]).ok(), "yes\n");
 }

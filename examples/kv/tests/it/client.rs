@@ -1,5 +1,6 @@
 //! Retries, redirects and errors of the client, tested against scripted servers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use kv::client::{Client, ClientError, ClientOptions, Command, Response};
@@ -84,7 +85,7 @@ async fn rejected_retry_leaves_outcome_unknown() {
             } else {
                 client.apply_at_once(put()).await
             };
-            assert!(matches!(outcome, Err(ClientError::Unknown { .. })), "{outcome:?}");
+            assert_matches!(outcome, Err(ClientError::Unknown { .. }));
         }
     }
 }
@@ -115,7 +116,7 @@ async fn busy_node_is_retried_until_the_deadline() {
 
     let (node, script) = server(busy(1000)).await;
     let result = client(&[&node]).with_timeout(Duration::from_millis(600)).member_remove(&[1]).await;
-    assert!(matches!(result, Err(ClientError::Busy(_))), "{result:?}");
+    assert_matches!(result, Err(ClientError::Busy(_)));
     // The pauses are at least 5, 10, 20, 40, 80 and 160 ms.
     assert!((2..=7).contains(&script.calls()), "{} attempts", script.calls());
 }
@@ -141,7 +142,7 @@ async fn write_without_response_is_unknown_at_deadline() {
     let (node, script) = server(vec![Reply::Never]).await;
     let client = client(&[&node]).with_timeout(Duration::from_secs(2));
     let error = client.apply(put()).await.unwrap_err();
-    assert!(matches!(error, ClientError::Unknown { .. }), "{error}");
+    assert_matches!(error, ClientError::Unknown { .. }, "{error}");
     assert_eq!(script.calls(), 1);
 }
 
@@ -179,7 +180,7 @@ async fn oversized_request_is_rejected() {
     let (node, script) = server(vec![]).await;
     let command = Command::Put { key: "k".into(), value: vec![0; 3 << 20] };
     let error = client(&[&node]).apply(command).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Refused(text) if text.contains("too large")), "{error}");
+    assert_matches!(&error, ClientError::Refused(text) if text.contains("too large"), "{error}");
     assert_eq!(script.calls(), 0);
 }
 
@@ -208,7 +209,7 @@ async fn redirect_loop_backs_off() {
     let client = client(&[&first_address]).with_timeout(Duration::from_secs(2));
     let error = client.apply(put()).await.unwrap_err();
     // The deadline may pass while the last attempt is in flight.
-    assert!(matches!(error, ClientError::Unavailable { .. } | ClientError::Unknown { .. }), "{error}");
+    assert_matches!(error, ClientError::Unavailable { .. } | ClientError::Unknown { .. }, "{error}");
     // The backoff is at least 5, 10, 20, 40 and then 50 ms, with two attempts between pauses.
     let calls = script.calls() + at_second.calls();
     assert!((2..=90).contains(&calls), "{calls} attempts in 2 s");
@@ -225,7 +226,7 @@ async fn node_specific_call_does_not_fail_over() {
         client.checksum(&down).await.unwrap_err(),
         client.snapshot(&down).await.unwrap_err(),
     ] {
-        assert!(matches!(error, ClientError::Unavailable { .. }), "{error}");
+        assert_matches!(error, ClientError::Unavailable { .. }, "{error}");
     }
     assert_eq!(script.calls(), 0);
 }
@@ -241,14 +242,14 @@ async fn scan_fails_over_when_node_is_not_ready() {
 #[tokio::test]
 async fn client_without_endpoints_rejects_calls() {
     let error = client(&[]).get("k").await.unwrap_err();
-    assert!(matches!(error, ClientError::Refused(_)), "{error}");
+    assert_matches!(error, ClientError::Refused(_), "{error}");
 }
 
 #[tokio::test]
 async fn apply_at_once_returns_busy_without_retry() {
     let (node, script) = server(vec![Reply::Fails(Kind::Busy, None)]).await;
     let result = client(&[&node]).apply_at_once(put()).await;
-    assert!(matches!(&result, Err(ClientError::Busy(text)) if text.contains("BUSY")), "{result:?}");
+    assert_matches!(&result, Err(ClientError::Busy(text)) if text.contains("BUSY"));
     assert_eq!(script.calls(), 1, "the write must not be retried");
 }
 

@@ -1,8 +1,8 @@
 //! Clients use one cluster, through whichever endpoint they can reach.
 
-use std::fs;
 use std::io::{BufRead, BufReader};
 use std::time::Duration;
+use std::{assert_matches, fs};
 
 use kv::client::{Client, ClientError, ClientOptions, Command};
 use openconsensus::ClusterId;
@@ -158,7 +158,7 @@ async fn non_idempotent_request_avoids_hung_endpoint() {
     let client = || Client::new(vec![hung.clone(), cluster.endpoints()], options.clone()).with_cluster_id(id);
     assert_eq!(client().transfer(Some(1)).await, Ok(1));
     let removed = client().member_remove(&[9]).await;
-    assert!(matches!(removed, Err(ClientError::Refused(_))), "{removed:?}");
+    assert_matches!(removed, Err(ClientError::Refused(_)));
 }
 
 #[test]

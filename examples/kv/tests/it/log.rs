@@ -3,9 +3,9 @@
 
 mod kills;
 
-use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs};
 
 use openconsensus::{Entry, LogId, Payload, PostcardCodec, RaftLogStorage, TypeConfig};
 use openconsensus_wal::{Identity, WalLog, WalOptions};
@@ -229,7 +229,7 @@ fn full_log_disk_stops_node_without_losing_acknowledged_writes() {
     let file = directory.path().join("value");
     fs::write(&file, vec![b'x'; 8 << 20]).unwrap();
     let result = node.kv_with_input(&["put", "large", "-", "--timeout", "5"], &fs::read(&file).unwrap());
-    assert!(matches!(result.code, Some(3 | 4)), "{result:?}");
+    assert_matches!(result.code, Some(3 | 4), "{result:?}");
     assert_eq!(node.wait().code(), Some(6));
     assert!(node.log().contains("the node has stopped"), "{}", node.log());
     node.start(&[]);

@@ -1,7 +1,7 @@
 //! Disaster recovery: backup and restore, the loss of a quorum, and the replacement of one node.
 
-use std::fs;
 use std::process::Command;
+use std::{assert_matches, fs};
 
 use crate::nodes::{Cluster, Node, free_address, kv, until};
 
@@ -219,7 +219,7 @@ fn member_replace_replaces_lost_node_idempotently() {
     let (old, new) = (gone.id.to_string(), format!("4={}", fourth.address));
     let replace = ["member", "replace", &old, &new, "--wait"];
     let first_attempt = cluster.kv(&[&replace[..], &["0.001"]].concat());
-    assert!(matches!(first_attempt.code, Some(0 | 1)), "{first_attempt:?}");
+    assert_matches!(first_attempt.code, Some(0 | 1), "{first_attempt:?}");
     cluster.kv(&[&replace[..], &["60"]].concat()).ok();
     cluster.kv(&[&replace[..], &["60"]].concat()).ok();
     let members = cluster.kv(&["member", "list"]).ok();

@@ -1,5 +1,7 @@
 //! Replicas that apply a split late, or read corrupt or undecodable data.
 
+use std::assert_matches;
+
 use futures::channel::mpsc::unbounded;
 use futures::executor::block_on;
 use openconsensus::{Entries, LogId, LogTime, Payload};
@@ -43,7 +45,7 @@ fn late_split_keeps_newer_replica() {
     let entries = vec![entry(1, Payload::Membership(members)), entry(2, Payload::Command(split))];
     let batch = ApplyBatch::new(&AppliedState::default(), Entries::from(entries));
     let responses = block_on(machine.apply(batch)).unwrap();
-    assert!(matches!(responses[..], [Ok(Answer::Split(..))]), "{responses:?}");
+    assert_matches!(responses[..], [Ok(Answer::Split(..))]);
     let view = store.read().unwrap();
     assert_eq!(view.replica(8).unwrap(), Some(newer.clone()));
     assert_eq!(view.rows(&newer, None, usize::MAX).unwrap(), [Row::Mark(b"x".into(), 2)]);

@@ -1,5 +1,7 @@
 //! Tests each scheduling rule on a small cluster.
 
+use std::assert_matches;
+
 use super::*;
 use crate::directory::replica_id;
 use crate::region::Region;
@@ -252,7 +254,7 @@ fn hot_region_splits_or_moves_its_leader() {
     for region in [1, 2] {
         world.regions.get_mut(&region).unwrap().load = 2048;
     }
-    assert!(matches!(world.plan(1), Some(Plan::Lead(_))), "{:?}", world.decide(1));
+    assert_matches!(world.plan(1), Some(Plan::Lead(_)), "{:?}", world.decide(1));
     world.regions.get_mut(&1).unwrap().hot = Some(b"k".into());
     assert_eq!(world.plan(1), Some(Plan::Split(Some(b"k".into()))));
     // Moving the only loaded region would just move the hot spot.
@@ -304,7 +306,7 @@ fn a_sick_host_is_the_last_choice_for_a_needed_replica_and_no_choice_for_balanci
     world.region(1, &[2, 1, 3], 10);
     assert_eq!(world.plan(1), None);
     world.faults = Faults::default();
-    assert!(matches!(world.plan(1), Some(Plan::Replace(_, 4))), "{:?}", world.decide(1));
+    assert_matches!(world.plan(1), Some(Plan::Replace(_, 4)), "{:?}", world.decide(1));
 }
 
 #[test]
@@ -334,7 +336,7 @@ fn balances_only_regions_that_the_emptiest_host_lacks() {
     }
     world.region(20, &[3], 300 << 20);
     let plans = [1, 11].map(|region| world.plan(region));
-    assert!(matches!(plans, [None, Some(Plan::Replace(_, 4))]), "{plans:?}");
+    assert_matches!(plans, [None, Some(Plan::Replace(_, 4))]);
 }
 
 /// Each plan adds and removes at most one replica, and the scheduler reaches a fixed point instead of cycling.

@@ -1,5 +1,7 @@
 //! An example for each rule of MVCC and transactions.
 
+use std::assert_matches;
+
 use openconsensus::LogTime;
 use redb::backends::InMemoryBackend;
 use redb::{Database, ReadableTable};
@@ -136,7 +138,7 @@ fn prewrite_that_meets_a_lock_changes_nothing() {
     with_rows(|rows| {
         rows.prewrite(NOW, 10, &b"b".into(), &[put("b", "first")]).unwrap().unwrap();
         let second = rows.prewrite(NOW, 12, &b"a".into(), &[put("a", "second"), put("b", "second")]).unwrap();
-        assert!(matches!(second, Err(Refusal::Locked(Locked { start: 10, .. }))), "{second:?}");
+        assert_matches!(second, Err(Refusal::Locked(Locked { start: 10, .. })));
         assert_eq!(rows.reader().lock(b"a").unwrap(), None);
         rows.commit(10, 20, &keys(&["b"])).unwrap().unwrap();
         assert_eq!(get(rows, "b", 20), some("first"));
@@ -181,7 +183,7 @@ fn commit_rejects_rolled_back_and_unlocked_keys() {
         assert_eq!(rows.commit(12, 20, &keys(&["b"])).unwrap(), Err(Refusal::NotLocked(b"b".into())));
         rows.prewrite(NOW, 14, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
         let other = rows.commit(12, 20, &keys(&["b"])).unwrap();
-        assert!(matches!(other, Err(Refusal::Locked(Locked { start: 14, .. }))), "{other:?}");
+        assert_matches!(other, Err(Refusal::Locked(Locked { start: 14, .. })));
         assert_eq!(get(rows, "a", 30), Ok(None));
     });
 }
@@ -269,7 +271,7 @@ fn one_phase_commit_respects_conflicts_and_locks() {
         assert_eq!(late, Err(Refusal::Conflict { key: b"a".into(), commit: 20 }));
         rows.prewrite(NOW, 22, &b"b".into(), &[put("b", "1")]).unwrap().unwrap();
         let locked = rows.write((24, true), 24, 25, &[put("a", "2"), put("b", "2")]).unwrap();
-        assert!(matches!(locked, Err(Refusal::Locked(_))), "{locked:?}");
+        assert_matches!(locked, Err(Refusal::Locked(_)));
         assert_eq!(rows.write((24, true), 24, 25, &[put("a", "2")]).unwrap(), Ok(25));
         assert_eq!(get(rows, "a", 25), some("2"));
     });

@@ -1,5 +1,6 @@
 //! Operator errors and hardware failures, in simulation.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::AsyncRuntime;
@@ -76,10 +77,7 @@ fn a_down_or_drained_host_is_given_no_leadership_and_no_replica() {
         for (host, cause) in [(2, "host 2 is down"), (1, "host 1 is drained")] {
             for wish in [Wish::Lead(1, host), Wish::Move(1, host, host)] {
                 let response = client.ask_directory(|| Request::Wish(wish.clone())).await;
-                assert!(
-                    matches!(&response, Ok(Reply::Reason(why)) if why.starts_with(cause)),
-                    "{response:?}"
-                );
+                assert_matches!(&response, Ok(Reply::Reason(why)) if why.starts_with(cause));
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Snapshot reads, garbage collection, and the limits on what clients send.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -214,7 +215,7 @@ fn invalid_requests_are_rejected_and_harm_no_other_client() {
         assert_eq!(error.to_string(), "invalid request: the key has 4097 bytes; the limit is 4096");
         let split = || Request::Wish(Wish::Split(vec![1; KEY_BYTES_MAX + 1]));
         let reply = client.ask_directory(split).await;
-        assert!(matches!(&reply, Ok(Reply::Reason(text)) if text.contains("limit is 4096")), "{reply:?}");
+        assert_matches!(&reply, Ok(Reply::Reason(text)) if text.contains("limit is 4096"));
     }
     scenario(|sim| sim.run(run(sim)));
 }
@@ -316,7 +317,7 @@ fn abandoned_locks_are_resolved_in_batches_and_open_ones_stay() {
         client.put_all((0..100).map(|n| (vec![2, n], None)).collect()).await.unwrap();
         assert!(requests.load(Ordering::Relaxed) < 25, "{requests:?} requests");
         let open = world.links.ask("host-1", Request::Get { region: 1, key: vec![3, 7], at: LATEST }).await;
-        assert!(matches!(open, Err(Failure::Locked(_))), "{open:?}");
+        assert_matches!(open, Err(Failure::Locked(_)));
     }
     scenario(|sim| sim.run(run(sim)));
 }

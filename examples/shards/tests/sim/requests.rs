@@ -1,5 +1,6 @@
 //! An operator's request takes effect although its first order cannot.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus_tests::sim_runtime::Sim;
@@ -26,7 +27,7 @@ async fn settled(sim: &Sim) -> (World, [u64; 2]) {
 
 async fn request(world: &World, wish: Wish) {
     let reply = world.client().ask_directory(|| Request::Wish(wish.clone())).await;
-    assert!(matches!(reply, Ok(Reply::Done)), "{reply:?}");
+    assert_matches!(reply, Ok(Reply::Done));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Hosts that are alive, but slow or stalled, in simulation.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ fn a_sick_host_gets_no_leadership_until_it_has_recovered() {
         let expected = format!("host {SICK} is unhealthy: {fault}; {}", fault.remedy());
         let why = world.client().ask_directory(|| Request::Why(idle)).await.unwrap();
         for response in [wish(&world, Wish::Lead(idle, SICK)).await, why] {
-            assert!(matches!(&response, Reply::Reason(reason) if *reason == expected), "{response:?}");
+            assert_matches!(&response, Reply::Reason(reason) if *reason == expected);
         }
 
         world.hosts.machine_faults(SICK).release();
@@ -156,7 +157,7 @@ async fn next_order_runs_despite(sim: &Sim, source: Source, fault: impl AsyncFnO
     let target = (1..=4).find(|host| placed.hosts().all(|other| other != *host)).unwrap();
     world.hosts.log_faults(target).slow_down(Duration::from_millis(100));
     world.hosts.machine_faults(target).slow_down_installs(Duration::from_secs(5));
-    assert!(matches!(wish(&world, Wish::Move(region, followers[0], target)).await, Reply::Done));
+    assert_matches!(wish(&world, Wish::Move(region, followers[0], target)).await, Reply::Done);
     let raft = world.hosts.host(leader).get(region).unwrap();
     let has_learner = || (raft.metrics().latest().membership.membership.nodes().len() == 4).then_some(());
     world.hosts.until(Duration::from_secs(10), "the learner", has_learner).await;

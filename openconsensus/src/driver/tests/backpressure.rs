@@ -1,5 +1,7 @@
 //! Backpressure, write streams and leadership events.
 
+use std::assert_matches;
+
 use futures::{Stream, StreamExt};
 
 use super::*;
@@ -97,7 +99,7 @@ fn transfer_holds_writes_and_rejects_try_writes() {
     assert_eq!(node.metrics().last.index, before);
     // The transfer times out. The leader appends the held write, but not the rejected ones.
     node.runtime.advance(Duration::from_millis(200));
-    assert!(matches!(node.runtime.run_until(transfer.as_mut()), Some(Err(_))));
+    assert_matches!(node.runtime.run_until(transfer.as_mut()), Some(Err(_)));
     node.ack(before + 1);
     assert_eq!(node.runtime.run_until(waiting.as_mut()), Some(Ok(1)));
     assert_eq!(node.metrics().last.index, before + 1);
@@ -189,7 +191,7 @@ fn entries_of_earlier_term_count_as_uncommitted() {
     node.runtime.run();
     for write in &mut writes {
         let outcome = node.runtime.run_until(write.as_mut());
-        assert!(matches!(outcome, Some(Err(WriteError::Unknown { .. }))), "{outcome:?}");
+        assert_matches!(outcome, Some(Err(WriteError::Unknown { .. })));
     }
     let queues = node.metrics().queues;
     assert_eq!(queues.admitted_bytes, 0);

@@ -1,6 +1,6 @@
 //! A leader whose disk stalls or fails while its followers are healthy.
 
-use std::io;
+use std::{assert_matches, io};
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn log_error_transfers_leadership_before_stopping() {
     node.log.fail_at(&format!("append {next}..{} commit {}", next + 1, metrics.committed));
     assert!(node.write(1).is_err());
     assert_eq!(timeout_now_targets(&node), [2]);
-    assert!(matches!(node.raft.force_campaign(), Err(Fatal::LogStorage(_))));
+    assert_matches!(node.raft.force_campaign(), Err(Fatal::LogStorage(_)));
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn background_failure_stops_idle_node() {
     failing.send(io::Error::other("the state cannot be synced")).unwrap();
     node.runtime.run();
     let fatal = node.raft.metrics().latest().fatal.clone().expect("the node has stopped");
-    assert!(matches!(fatal, Fatal::StateMachine(_)), "{fatal:?}");
+    assert_matches!(fatal, Fatal::StateMachine(_));
     assert!(fatal.to_string().contains("the state cannot be synced"), "{fatal}");
     node.check_stopped(&fatal);
 }

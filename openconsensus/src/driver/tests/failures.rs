@@ -1,8 +1,8 @@
 //! Races with a stopping node, and unreadable log entries.
 
 use std::cell::RefCell;
-use std::io;
 use std::rc::Rc;
+use std::{assert_matches, io};
 
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
@@ -76,7 +76,7 @@ fn panic_fails_read_despite_hung_disk() {
     // A second leader in the same term violates an invariant.
     node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let response = node.runtime.run_until(read);
-    assert!(matches!(response, Some(Err(ReadError::Fatal(_)))), "{response:?}");
+    assert_matches!(response, Some(Err(ReadError::Fatal(_))));
     drop(in_flight);
 }
 

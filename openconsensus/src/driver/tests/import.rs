@@ -1,5 +1,7 @@
 //! Clusters that start from existing data.
 
+use std::assert_matches;
+
 use futures::executor::block_on;
 
 use super::*;
@@ -22,7 +24,7 @@ fn imported_data_is_in_a_snapshot_that_new_members_need() {
     for (term, index) in [(0, 0), (0, 5), (3, 0), (7, 5000)] {
         let (log, machine) = filled(LogId::new(term, index));
         import(&log, &machine).unwrap();
-        assert!(matches!(import(&log, &machine), Err(RepairError::AlreadyInitialized { .. })));
+        assert_matches!(import(&log, &machine), Err(RepairError::AlreadyInitialized { .. }));
         // Only the snapshot survives the restart.
         machine.with(|state| (state.sum, state.applied) = (0, AppliedState::default()));
         let node = Node::start_with(Config::default(), &log, &machine);
@@ -30,7 +32,7 @@ fn imported_data_is_in_a_snapshot_that_new_members_need() {
         assert_eq!(node.runtime.run_until(node.raft.write(1)), Some(Ok(1001)));
         assert!(index.max(1) <= node.metrics().purged.index);
         let without_log = import(&FakeLog::default(), &machine);
-        assert!(matches!(without_log, Err(RepairError::AlreadyInitialized { .. })));
+        assert_matches!(without_log, Err(RepairError::AlreadyInitialized { .. }));
     }
 }
 
@@ -58,7 +60,7 @@ fn import_flushes_a_state_that_snapshots_its_last_flush() {
 #[test]
 fn import_rejects_a_term_that_empty_nodes_would() {
     let (log, machine) = filled(LogId::new(1 << 40, 5));
-    assert!(matches!(import(&log, &machine), Err(RepairError::TermTooHigh { .. })));
+    assert_matches!(import(&log, &machine), Err(RepairError::TermTooHigh { .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Driver-level bugs of other Raft implementations. Each test describes the bug and how this driver avoids it.
 
+use std::assert_matches;
+
 use super::*;
 use crate::driver::fakes::entries;
 use crate::error::StartError;
@@ -191,7 +193,7 @@ fn read_waits_for_its_index_to_be_applied() {
         } else {
             node.runtime.advance(Duration::from_millis(Config::default().tuning.read_timeout_ms));
             let result = node.runtime.run_until(read).expect("the call completes");
-            assert!(matches!(result, Err(ReadError::Behind { needed, applied }) if applied < needed));
+            assert_matches!(result, Err(ReadError::Behind { needed, applied }) if applied < needed);
             node.state_machine.release();
             assert_eq!(node.runtime.run_until(write.as_mut()), Some(Ok(0)));
         }
@@ -253,7 +255,7 @@ fn every_outcome_releases_in_flight_bytes() {
         node.ack(node.metrics().last.index);
         let mut write = node.pending_writes(1).remove(0);
         node.ack(node.metrics().last.index);
-        assert!(matches!(node.runtime.run_until(write.as_mut()), Some(Ok(_))), "round {round}");
+        assert_matches!(node.runtime.run_until(write.as_mut()), Some(Ok(_)), "round {round}");
     }
 }
 
@@ -410,7 +412,7 @@ fn no_log_call_follows_an_error() {
             |body: &Body<U64>| matches!(body, Body::AppendResponse { result: AppendResult::Matched { .. } });
         assert_eq!(node.sent(is_acknowledgement), 0, "after a failure of {failing}");
         let reason = node.raft.metrics().latest().fatal.clone().expect("the node has stopped");
-        assert!(matches!(reason, Fatal::LogStorage(_)), "{reason}");
+        assert_matches!(reason, Fatal::LogStorage(_), "{reason}");
         node.check_stopped(&reason);
         assert_eq!(node.log.calls().last(), Some(&call), "no call was retried");
     }

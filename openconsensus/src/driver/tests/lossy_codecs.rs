@@ -1,7 +1,7 @@
 //! Codecs that drop fields of a membership.
 
 use std::cell::{Cell, RefCell};
-use std::io;
+use std::{assert_matches, io};
 
 use futures::executor::block_on;
 
@@ -220,12 +220,13 @@ fn start_without_store_ids_blames_the_codec_until_the_cluster_is_recovered() {
 #[test]
 fn missing_zones_are_not_reported_as_corruption() {
     let failure = |text| log_error("reading")(io::Error::new(io::ErrorKind::InvalidData, text));
-    assert!(
-        matches!(failure("missing field `zones`"), StartError::LogStorage(_)),
+    assert_matches!(
+        failure("missing field `zones`"),
+        StartError::LogStorage(_),
         "a field of the application"
     );
     let error = failure(crate::types::LOST_ZONES);
-    assert!(matches!(error, StartError::Incompatible(_)), "{error}");
+    assert_matches!(error, StartError::Incompatible(_), "{error}");
     assert_blames(error, "zones");
 }
 

@@ -1,5 +1,7 @@
 //! Fairness of the write queue: no caller can block the others.
 
+use std::assert_matches;
+
 use futures::StreamExt;
 
 use super::backpressure::{WRITE_BYTES, leader_admitting};
@@ -101,7 +103,7 @@ fn losing_leadership_rejects_queued_writes_at_once() {
     let mut queued = node.pending_writes(1).remove(0);
     node.deliver_heartbeat(node.metrics().term + 1);
     let result = node.runtime.run_until(queued.as_mut());
-    assert!(matches!(result, Some(Err(WriteError::NotLeader { .. }))), "{result:?}");
+    assert_matches!(result, Some(Err(WriteError::NotLeader { .. })));
     assert!(node.runtime.run_until(in_flight.remove(0)).is_none(), "appended writes stay undecided");
     assert_eq!(node.metrics().queues.admitted_bytes, 0);
 }
@@ -154,7 +156,7 @@ fn timeouts_of_several_large_batches_shorten_the_queue() {
         stall(&node, 600);
     }
     let outcome = node.runtime.run_until(calls.swap_remove(10));
-    assert!(matches!(outcome, Some(Err(WriteError::Busy { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Some(Err(WriteError::Busy { .. })));
 }
 
 /// A stream keeps the queue long until it ends, however many other writes are rejected.

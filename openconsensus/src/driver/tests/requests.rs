@@ -1,5 +1,7 @@
 //! How requests complete on a single node, also when something fails.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -65,7 +67,7 @@ fn log_error_stops_node_with_unknown_outcome() {
     let log_id = LogId::new(last.term, last.index + 1);
     assert_eq!(node.write(1), Err(WriteError::Unknown { log_id }));
     let reason = node.raft.metrics().latest().fatal.clone().unwrap();
-    assert!(matches!(&reason, Fatal::LogStorage(error) if error.to_string().contains("no space left")));
+    assert_matches!(&reason, Fatal::LogStorage(error) if error.to_string().contains("no space left"));
     node.check_stopped(&reason);
 }
 
@@ -81,7 +83,7 @@ fn apply_panic_stops_node_with_unknown_outcome() {
 fn log_panic_stops_node_with_unknown_outcome() {
     let node = Node::leader(Config::default());
     node.log.with(|state| state.panic_at_append = true);
-    assert!(matches!(node.write(1), Err(WriteError::Unknown { .. })));
+    assert_matches!(node.write(1), Err(WriteError::Unknown { .. }));
     node.check_stopped(&Fatal::Panicked("a bug in append".to_owned()));
 }
 
@@ -114,7 +116,7 @@ fn shutdown_completes_pending_requests() {
     node.state_machine.release();
     node.runtime.run_until(shutdown).expect("all tasks have ended");
     let outcome = node.runtime.run_until(write).unwrap();
-    assert!(matches!(outcome, Ok(1) | Err(WriteError::Unknown { .. })), "{outcome:?}");
+    assert_matches!(outcome, Ok(1) | Err(WriteError::Unknown { .. }));
     node.check_stopped(&Fatal::Stopped);
 }
 
@@ -165,7 +167,7 @@ fn executor_shutdown_fails_pending_requests() {
     let mut write = Box::pin(node.raft.write(1));
     assert!(node.runtime.run_until(write.as_mut()).is_none());
     node.runtime.drop_tasks();
-    assert!(matches!(node.runtime.run_until(write).unwrap(), Err(WriteError::Unknown { .. })));
+    assert_matches!(node.runtime.run_until(write).unwrap(), Err(WriteError::Unknown { .. }));
     node.check_stopped(&Fatal::Stopped);
 }
 
@@ -424,6 +426,6 @@ fn shutdown_waits_for_append_in_flight() {
     node.log.release();
     node.runtime.run_until(shutdown).expect("all tasks have ended");
     assert!(node.log.with(|state| state.entries.contains_key(&(before + 1))), "the append was cancelled");
-    assert!(matches!(node.runtime.run_until(writes.remove(0)), Some(Err(WriteError::Unknown { .. }))));
+    assert_matches!(node.runtime.run_until(writes.remove(0)), Some(Err(WriteError::Unknown { .. })));
     node.check_stopped(&Fatal::Stopped);
 }

@@ -1,5 +1,6 @@
 //! The outcomes that session writes report on one node.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::*;
@@ -14,7 +15,7 @@ fn session_without_forwarding_returns_not_leader() {
     let term = node.metrics().term + 1;
     node.deliver(2, term, Body::Heartbeat { round: 1, commit: LogId::ZERO, matched: LogId::ZERO, epoch: 0 });
     let result = node.runtime.run_until(Box::pin(session.write(&5)).as_mut());
-    assert!(matches!(result, Some(Err(WriteError::NotLeader { leader: Some(_) }))), "{result:?}");
+    assert_matches!(result, Some(Err(WriteError::NotLeader { leader: Some(_) })));
 }
 
 /// The retry fails with `Fatal`, which alone would imply that the command was never appended.
@@ -29,7 +30,7 @@ fn session_keeps_unknown_outcome_of_earlier_attempt() {
         result = node.runtime.run_until(write.as_mut());
         node.runtime.advance(Duration::from_millis(100));
     }
-    assert!(matches!(result, Some(Err(WriteError::Unknown { .. }))), "{result:?}");
+    assert_matches!(result, Some(Err(WriteError::Unknown { .. })));
 }
 
 #[test]
@@ -46,8 +47,8 @@ fn retry_failing_its_condition_gets_first_response() {
     };
     assert_eq!(write(&[1, 2]), Ok(vec![5, 10]));
     assert_eq!(write(&[1, 2]), Ok(vec![5, 10]));
-    assert!(matches!(write(&[3]), Err(WriteError::Outdated { .. })));
-    assert!(matches!(write(&[2, 3]), Err(WriteError::Unknown { .. })));
+    assert_matches!(write(&[3]), Err(WriteError::Outdated { .. }));
+    assert_matches!(write(&[2, 3]), Err(WriteError::Unknown { .. }));
     assert_eq!(node.state_machine.with(|state| state.sum), 10);
 }
 

@@ -1,5 +1,7 @@
 //! Snapshots of another entry than the one at which they were requested.
 
+use std::assert_matches;
+
 use super::*;
 use crate::SnapshotPolicy;
 use crate::storage::AppliedState;
@@ -73,6 +75,6 @@ fn snapshot_of_a_state_that_never_was_stops_the_node() {
         flush(&node);
         node.state_machine.with(|state| forge(&mut state.view.as_mut().unwrap().0));
         let result = node.runtime.run_until(node.raft.snapshot()).unwrap();
-        assert!(matches!(result, Err(SnapshotError::Fatal(Fatal::StateMachine(_)))), "{result:?}");
+        assert_matches!(result, Err(SnapshotError::Fatal(Fatal::StateMachine(_))));
     }
 }

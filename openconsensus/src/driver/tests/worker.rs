@@ -1,6 +1,6 @@
 //! Several groups on the workers of one host.
 
-use std::io;
+use std::{assert_matches, io};
 
 use super::*;
 use crate::message::host::HostMessage;
@@ -108,7 +108,7 @@ fn store_panic_stops_one_group_and_its_slot_is_reused_safely() {
         fixture.stores.0[2].1.release();
         let reopened = fixture.finish(fixture.host.open(2, 1)).unwrap();
         for old in old {
-            assert!(matches!(fixture.finish(old.write(100)), Err(WriteError::Fatal(Fatal::Panicked(_)))));
+            assert_matches!(fixture.finish(old.write(100)), Err(WriteError::Fatal(Fatal::Panicked(_))));
             fixture.finish(old.shutdown());
         }
         fixture.advance_ms(3000);
@@ -272,7 +272,7 @@ fn failure_of_unawaited_apply_stops_the_node_at_once() {
     for fault in [Fault::Error, Fault::Panic] {
         let fixture = Fixture::new(1, false);
         let (raft, _write) = write_steadily(&fixture, Some(fault));
-        assert!(matches!(raft.metrics().latest().fatal, Some(Fatal::StateMachine(_) | Fatal::Panicked(_))));
+        assert_matches!(raft.metrics().latest().fatal, Some(Fatal::StateMachine(_) | Fatal::Panicked(_)));
     }
 }
 

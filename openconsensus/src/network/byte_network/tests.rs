@@ -1,5 +1,6 @@
 //! Tests of the handler of a `ByteNetwork` in virtual time, and of its wire format.
 
+use std::assert_matches;
 use std::sync::Mutex;
 use std::task::Poll;
 
@@ -140,7 +141,7 @@ impl Fixture {
     #[track_caller]
     fn assert_fails(&self, request: Request, words: &str) {
         let response = self.call(request);
-        assert!(matches!(&response, Some(Response::Failed(why)) if why.contains(words)), "{response:?}");
+        assert_matches!(&response, Some(Response::Failed(why)) if why.contains(words));
     }
 
     fn advance(&self, seconds: u64) {
@@ -214,7 +215,7 @@ fn bad_bytes_give_an_error() {
         }
     }
     let schema = fixture.runtime.run_until(fixture.network.peer_schema(1, &()));
-    assert!(matches!(schema, Some(Err(NetworkError::Aborted(_)))), "{schema:?}");
+    assert_matches!(schema, Some(Err(NetworkError::Aborted(_))));
 }
 
 #[test]
@@ -227,7 +228,7 @@ fn a_misconfigured_caller_is_told_what_differs() {
         (Header { to: id(3), ..header() }, "not node 3"),
     ] {
         let response = fixture.handle(batch(1, 1, 0).encode(&header)).unwrap().unwrap();
-        assert!(matches!(&response, Response::Refused(why) if why.contains(words)), "{words}: {response:?}");
+        assert_matches!(&response, Response::Refused(why) if why.contains(words), "{words}: {response:?}");
     }
     assert!(lock(&fixture.node.0).is_empty());
 }
@@ -294,16 +295,16 @@ fn incoming_lanes_are_bounded_and_expire() {
 fn abandoned_uploads_are_bounded_and_expire() {
     let fixture = Fixture::new();
     for id in 1..=UPLOADS_MAX as u128 {
-        assert!(matches!(fixture.call(begin(id, 1)), Some(Response::Window(_))));
+        assert_matches!(fixture.call(begin(id, 1)), Some(Response::Window(_)));
     }
     fixture.advance(14);
     fixture.assert_fails(begin(0, 1), "already receives");
-    assert!(matches!(fixture.call(chunk(1, 0, false)), Some(Response::Window(_))));
+    assert_matches!(fixture.call(chunk(1, 0, false)), Some(Response::Window(_)));
     fixture.advance(1);
     assert_eq!(fixture.runtime.tasks(), 1);
     fixture.assert_fails(chunk(2, 0, true), "expired");
-    assert!(matches!(fixture.call(chunk(1, 1, true)), Some(Response::Done(_))));
-    assert!(matches!(fixture.call(begin(0, 1)), Some(Response::Window(_))));
+    assert_matches!(fixture.call(chunk(1, 1, true)), Some(Response::Done(_)));
+    assert_matches!(fixture.call(begin(0, 1)), Some(Response::Window(_)));
     drop(fixture.network);
     fixture.runtime.run();
     assert_eq!(fixture.runtime.tasks(), 0);
@@ -327,7 +328,7 @@ fn chunks_may_be_reordered_within_the_window() {
     }
     fixture.runtime.run();
     assert_eq!(fixture.call(Request::Chunk(id, Piece::default())), Some(Response::Window(3 + (8 << 20))));
-    assert!(matches!(fixture.call(chunk(id, 3, true)), Some(Response::Done(_))));
+    assert_matches!(fixture.call(chunk(id, 3, true)), Some(Response::Done(_)));
     for repeated_or_early in [5, 32 << 10, u64::MAX] {
         fixture.call(begin(id, 0));
         assert_eq!(fixture.call(chunk(id, 5, false)), first);
@@ -404,7 +405,7 @@ fn a_peer_before_0_2_is_told_to_upgrade() {
     let fixture = Fixture::new();
     let request = b"\xe6\x1d\xdc\x45\x01\x0e\x01c\x01k\x05s/1-2\x01f\x01n\x01t\x00";
     let response = fixture.handle(request.to_vec()).unwrap().unwrap();
-    assert!(matches!(&response, Response::Refused(why) if why.contains("stop all nodes")), "{response:?}");
+    assert_matches!(&response, Response::Refused(why) if why.contains("stop all nodes"));
 }
 
 /// A changed encoding needs a new version of the byte form.

@@ -179,6 +179,8 @@ fn conditions(one: &MemberStatus) -> Vec<Remark> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::proto::{Member, NodeHealth, PeerError, PeerStatus};
 
@@ -232,7 +234,7 @@ mod tests {
                 },
             ]);
             let remarks = report.remarks();
-            assert!(matches!(&remarks[..], [only] if only.contains(expected)), "{remarks:?}");
+            assert_matches!(&remarks[..], [only] if only.contains(expected));
         }
     }
 }

@@ -126,6 +126,8 @@ fn obstacle_at(leader: &MemberStatus) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::report::Cause;
     use super::*;
     use crate::proto::{Condition, Losses, Member, NodeStatus, PeerError, PeerStatus, Zone};
@@ -158,15 +160,15 @@ mod tests {
     fn writes_need_a_leader_a_quorum_the_zones_and_space() {
         assert_eq!(cluster(1, &[3]).writes(), Writes::Yes);
         assert_eq!(cluster(2, &[2]).writes(), Writes::Yes);
-        assert!(matches!(cluster(2, &[3]).writes(), Writes::No(why) if why.contains("zone b")));
-        assert!(matches!(cluster(1, &[2, 3]).writes(), Writes::NotHere(why) if why.contains("1 of 3")));
-        assert!(matches!(cluster(1, &[1]).writes(), Writes::Unknown(why) if why.contains("node 1")));
+        assert_matches!(cluster(2, &[3]).writes(), Writes::No(why) if why.contains("zone b"));
+        assert_matches!(cluster(1, &[2, 3]).writes(), Writes::NotHere(why) if why.contains("1 of 3"));
+        assert_matches!(cluster(1, &[1]).writes(), Writes::Unknown(why) if why.contains("node 1"));
         let mut full = cluster(1, &[]);
         full.members[0]
             .details
             .conditions
             .push(Condition { kind: Kind::DiskFull.into(), text: String::new() });
-        assert!(matches!(full.writes(), Writes::No(why) if why.contains("full disk")));
+        assert_matches!(full.writes(), Writes::No(why) if why.contains("full disk"));
     }
 
     #[test]

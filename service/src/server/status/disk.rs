@@ -130,6 +130,7 @@ fn tree_bytes(path: &Path) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
     use std::time::Instant;
 
@@ -171,7 +172,7 @@ mod tests {
         let (dir, mut info) = directory(&["file", state]);
         info.log = dir.path().join("file/log");
         let result = Layout::of(&info).measure(&info).await;
-        assert!(matches!(result, Err(Unmeasured::Unreadable(_))), "{result:?}");
+        assert_matches!(result, Err(Unmeasured::Unreadable(_)));
         let disk = DiskBytes::of(&info).await;
         assert!(disk.total() == 0 && disk.free.is_some(), "{disk:?}");
     }

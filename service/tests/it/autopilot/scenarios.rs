@@ -1,5 +1,6 @@
 //! Single situations in virtual time. Some also run with a guard disabled, to show that the oracle notices.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -200,7 +201,7 @@ async fn replacement_whose_new_node_dies_is_cancelled_and_a_standby_takes_over()
     world.kill(4).await;
     world.run_for(SECOND * 3 / 2).await.unwrap();
     let started = world.cluster.raft(1).replace(3, 4, Cluster::address(4), SECOND / 10).await;
-    assert!(matches!(started, Err(ChangeMembershipError::StillCatchingUp { .. })), "{started:?}");
+    assert_matches!(started, Err(ChangeMembershipError::StillCatchingUp { .. }));
     // That change was the operator's.
     world.oracle.skip_change();
 

@@ -32,6 +32,7 @@ mod rollout;
 mod strays;
 mod table;
 
+use std::assert_matches;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -81,7 +82,7 @@ fn new_voters_join_one_at_a_time_and_replace_no_running_member() {
         active: ids(0b111),
         ..Members::default()
     };
-    assert!(matches!(rules::admit(&members, &joiner(3, "c/clients"), true), Admission::Retry(_)));
+    assert_matches!(rules::admit(&members, &joiner(3, "c/clients"), true), Admission::Retry(_));
     assert_eq!(rules::admit(&members, &joiner(3, "d"), false), Admission::AddLearner);
     let grown = nodes(&["a", "b", "c", "d"]);
     assert_eq!(
@@ -91,7 +92,7 @@ fn new_voters_join_one_at_a_time_and_replace_no_running_member() {
 
     (members.nodes, members.goal) = (nodes(&["a", "b", "c", "d"]), ids(0b1111));
     assert_eq!(rules::admit(&members, &joiner(3, "d"), true), Admission::Member);
-    assert!(matches!(rules::admit(&members, &joiner(4, "e"), true), Admission::Retry(_)));
+    assert_matches!(rules::admit(&members, &joiner(4, "e"), true), Admission::Retry(_));
 }
 
 #[derive(Clone, Copy, PartialEq)]

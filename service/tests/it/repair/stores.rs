@@ -1,7 +1,7 @@
 //! Restore and recovery on each kind of store, without a running node.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -260,10 +260,7 @@ async fn check_store<S: Queryable<Types = Types>>(store: S, amount: impl Fn(&S::
 
     fs::remove_dir_all(restored.join("log")).unwrap();
     let survey = Survey::take(&store, &dirs, &target(&without_log)).await.unwrap();
-    assert!(
-        matches!(survey.inspections(), [Inspection::Usable(one)] if one.log_lost.is_some()),
-        "{survey:?}"
-    );
+    assert_matches!(survey.inspections(), [Inspection::Usable(one)] if one.log_lost.is_some(), "{survey:?}");
     recover_from(&store, &dirs, &without_log).await.unwrap();
     for dir in [with_log, without_log] {
         assert!(fs::read_to_string(dir.join("node-id")).unwrap().contains("id 5\n"));
@@ -281,7 +278,7 @@ async fn survivor_of_another_store_without_its_log_is_not_skipped() {
     let new = Redb::<Types, Amounts>::default();
     // `Outgrown` inspects by opening a copy, and skips a survivor whose state is corrupt.
     let opened = new.open_without_log(&dirs[0], &Identity::new("test", 5), &StoreOptions::default());
-    assert!(matches!(opened, Err(OpenError::Foreign { .. })));
+    assert_matches!(opened, Err(OpenError::Foreign { .. }));
     let survey = Survey::take(&new, &dirs, &target(&root.path().join("new"))).await;
     assert_refused(survey, "snapshot-store");
 }

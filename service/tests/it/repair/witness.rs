@@ -1,7 +1,7 @@
 //! Recovery with the logs of witnesses, on stores that the tests write themselves.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs};
 
 use openconsensus::unstable::MembershipFields;
 use openconsensus::{
@@ -246,8 +246,9 @@ async fn witness_makes_up_for_a_lost_log_and_needs_only_its_own() {
     let survey = Survey::take(&InMemory::<Counters>::default(), &dirs, &target(&root.path().join("new")))
         .await
         .unwrap();
-    assert!(
-        matches!(&survey.inspections()[1], Inspection::Unusable { reason, .. } if reason.contains("log is lost")),
+    assert_matches!(
+        &survey.inspections()[1],
+        Inspection::Unusable { reason, .. } if reason.contains("log is lost"),
         "{survey:?}"
     );
 }

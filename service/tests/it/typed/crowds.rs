@@ -1,5 +1,6 @@
 //! Callers that hold a node's connections or slots must not starve others.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -47,7 +48,7 @@ async fn full_client_slots_leave_admin_calls_joins_and_readiness_working() {
 
     let late = client::<Counters>([first.address()]);
     let error = late.with_timeout(Duration::from_millis(500)).write(&add("a", 1)).await.unwrap_err();
-    assert!(matches!(error, ClientError::Unavailable { .. }), "the write had no effect, but: {error}");
+    assert_matches!(error, ClientError::Unavailable { .. }, "the write had no effect, but: {error}");
     warnings::await_warning("limit of 1 client connections, and rejects new clients").await;
 
     let second = node("second", &addresses[1]).start().await.unwrap();

@@ -1,5 +1,6 @@
 //! Invalid and unusual payloads, in both encodings and on the command line.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use clap::Parser;
@@ -185,12 +186,12 @@ async fn unreadable_response_is_neither_reported_as_no_effect_nor_skipped() {
     let client = client::<Mismatched>([node.address()]);
     let mut subscription = client.subscribe(None).await.unwrap();
     let error = client.write(&add("a", 1)).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Unknown { reason } if reason.contains("was applied")), "{error}");
+    assert_matches!(&error, ClientError::Unknown { reason } if reason.contains("was applied"), "{error}");
     assert_eq!(node.read(|state| state.0["a"]).unwrap(), 1);
     for _ in 0..2 {
         let error = subscription.next().await.unwrap_err();
         let next = subscription.position() + 1;
-        assert!(matches!(error, SubscribeError::Undecodable { index, .. } if index == next), "{error}");
+        assert_matches!(error, SubscribeError::Undecodable { index, .. } if index == next, "{error}");
     }
     node.shutdown().await;
 }

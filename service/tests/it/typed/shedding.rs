@@ -1,5 +1,7 @@
 //! One client offers more writes than its stream carries.
 
+use std::assert_matches;
+
 use futures::{FutureExt, StreamExt};
 use openconsensus_service::Admin;
 use openconsensus_service::proto::{Failure, Fallible, Session};
@@ -97,7 +99,7 @@ async fn check_recovery<const BYTES: usize>(successes_min: u32) {
                 (_, Err(_)) => (has_timed_out, successes) = (true, 0),
                 (_, Ok(Ok(()))) => successes += 1,
                 (command, Ok(Err(error))) => {
-                    assert!(matches!(error, ClientError::Busy(_)), "{error}");
+                    assert_matches!(error, ClientError::Busy(_), "{error}");
                     assert!(has_timed_out, "a burst that fits its timeouts is not rejected");
                     assert!(
                         !SENT.lock().unwrap().contains(&(command, BYTES)),

@@ -1,5 +1,6 @@
 //! Subscriptions across failovers and restarts, and their gaps.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -105,8 +106,9 @@ async fn eviction_is_a_gap_that_a_query_closes() {
     client.write(&add("a", 1)).await.unwrap();
     for _ in 0..2 {
         let gap = gap(subscription.next().await);
-        assert!(
-            matches!(gap, Gap::NotRetained { after, oldest, .. } if after < oldest && oldest == evicted),
+        assert_matches!(
+            gap,
+            Gap::NotRetained { after, oldest, .. } if after < oldest && oldest == evicted,
             "{gap}"
         );
     }
@@ -146,7 +148,7 @@ async fn snapshot_is_a_gap_unless_another_endpoint_has_the_commands() {
     for _ in 0..2 {
         poll(TIMEOUT, INTERVAL, async || learner.raft().read().await).await.unwrap();
         let gap = gap(client::<Counters>([learner.address()]).subscribe(0).await);
-        assert!(matches!(gap, Gap::NotRetained { after: 0, oldest, .. } if snapshot <= oldest), "{gap}");
+        assert_matches!(gap, Gap::NotRetained { after: 0, oldest, .. } if snapshot <= oldest, "{gap}");
         let both = client::<Counters>([learner.address(), leader.address()]);
         assert_eq!(next_response(&mut both.subscribe(0).await.unwrap()).await, 1);
         learner.shutdown().await;
@@ -240,7 +242,7 @@ async fn another_cluster_at_the_same_address_is_a_gap() {
     let Gap::ClusterChanged { cluster, .. } = gap(subscription.next().await) else { panic!("another gap") };
     let client = client.with_cluster_id(cluster);
     assert_eq!(client.query(&"a".into()).await, Ok(1));
-    assert!(matches!(gap(client.subscribe(1000).await), Gap::Ahead { after: 1000, .. }));
+    assert_matches!(gap(client.subscribe(1000).await), Gap::Ahead { after: 1000, .. });
     new.shutdown().await;
 }
 

@@ -1,7 +1,7 @@
 //! Corruption is an error, never a wrong or missing row.
 
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::{assert_matches, fs, io};
 
 use futures::executor::block_on;
 use openconsensus::RaftStateMachine;
@@ -85,7 +85,7 @@ fn a_flipped_bit_in_the_manifest_is_detected() {
     let manifest = keyspace.join(format!("v{number}"));
     for at in (0..fs::read(&manifest).unwrap().len()).step_by(7) {
         flip(&manifest, |_| at);
-        assert!(matches!(open(dir.path()), Err(OpenError::Damaged { .. })), "byte {at}");
+        assert_matches!(open(dir.path()), Err(OpenError::Damaged { .. }), "byte {at}");
         flip(&manifest, |_| at);
     }
 }
@@ -130,7 +130,7 @@ fn a_corrupt_section_count_is_an_error_that_names_the_file() {
         corrupt[intact.windows(4).rposition(|bytes| bytes == b"TOC!").unwrap() + 7] ^= 0x80;
         fs::write(&path, corrupt).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+        assert_matches!(error, OpenError::Damaged { .. }, "{error}");
         let name = Path::new("tables").join(path.file_name().unwrap());
         assert!(error.to_string().contains(name.to_str().unwrap()), "{error}");
         fs::write(&path, intact).unwrap();

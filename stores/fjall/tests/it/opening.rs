@@ -1,7 +1,7 @@
 //! Opening rejects data of another node, codec or version, and leaves it unchanged.
 
 use std::path::Path;
-use std::{fs, io};
+use std::{assert_matches, fs, io};
 
 use futures::executor::block_on;
 use openconsensus::{
@@ -134,7 +134,7 @@ fn another_owner_codec_or_format_is_rejected() {
     let dir = written(PLAIN);
     for other in [Identity::new("test", 2), Identity::new("other", 1)] {
         let error = rejected(&dir, |dir| open_with(dir, &other, Release::<2>, PostcardCodec, &options(1)));
-        assert!(matches!(error, OpenError::WrongIdentity { .. }), "{error}");
+        assert_matches!(error, OpenError::WrongIdentity { .. }, "{error}");
     }
     assert_unsupported(
         rejected(&dir, |dir| openconsensus_fjall::open(dir, &identity(), Release::<2>)),
@@ -145,7 +145,7 @@ fn another_owner_codec_or_format_is_rejected() {
     fs::write(dir.path().join("state.fjall/header"), header).unwrap();
     assert_unsupported(rejected(&dir, open::<2>), "version 2");
     fs::write(dir.path().join("state.redb"), "").unwrap();
-    assert!(matches!(rejected(&dir, open::<2>), OpenError::Foreign { .. }));
+    assert_matches!(rejected(&dir, open::<2>), OpenError::Foreign { .. });
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn missing_directory_is_corruption_not_a_new_node() {
     ] {
         let dir = written(PLAIN);
         lost.iter().for_each(|part| fs::remove_dir_all(dir.path().join(part)).unwrap());
-        assert!(matches!(rejected(&dir, open::<2>), OpenError::Damaged { .. }), "{lost:?}");
+        assert_matches!(rejected(&dir, open::<2>), OpenError::Damaged { .. }, "{lost:?}");
     }
 }
 
@@ -177,7 +177,7 @@ fn missing_directory_is_corruption_not_a_new_node() {
 fn a_state_ahead_of_its_log_is_rejected() {
     let dir = written(PLAIN);
     apply(&mut open::<2>(dir.path()).unwrap().1, [PLAIN]).unwrap();
-    assert!(matches!(open::<2>(dir.path()), Err(OpenError::Damaged { .. })));
+    assert_matches!(open::<2>(dir.path()), Err(OpenError::Damaged { .. }));
 }
 
 #[test]
@@ -193,9 +193,9 @@ fn the_directory_is_locked_until_the_last_view_is_dropped() {
     let dir = directory();
     let stores = open::<2>(dir.path()).unwrap();
     let view = stores.1.reader().view().unwrap();
-    assert!(matches!(open::<2>(dir.path()), Err(OpenError::Locked { .. })));
+    assert_matches!(open::<2>(dir.path()), Err(OpenError::Locked { .. }));
     drop(stores);
-    assert!(matches!(open::<2>(dir.path()), Err(OpenError::Locked { .. })));
+    assert_matches!(open::<2>(dir.path()), Err(OpenError::Locked { .. }));
     drop(view);
     open::<2>(dir.path()).unwrap();
 }

@@ -1,5 +1,7 @@
 //! A migration preserves what the old release reads.
 
+use std::assert_matches;
+
 use futures::executor::block_on;
 use openconsensus::{
     HardState, LogState, Payload, PostcardCodec, RaftLogReader, RaftLogStorage, RaftStateMachine,
@@ -35,7 +37,7 @@ fn random_histories_are_preserved() {
         let (before, to) = (files(old.path()), new.path().join("log"));
         fs::create_dir_all(new.path().join("log.migration/store/left-by-a-crash")).unwrap();
         migrate_log::<Texts>(&old, &to, CLUSTER, 1).unwrap();
-        assert!(matches!(migrate_log::<Texts>(&old, &to, CLUSTER, 1), Err(MigrateError::Exists(_))));
+        assert_matches!(migrate_log::<Texts>(&old, &to, CLUSTER, 1), Err(MigrateError::Exists(_)));
         assert!(before == files(old.path()) && !to.join("left-by-a-crash").exists());
         let log =
             WalLog::<Texts, PostcardCodec>::open(to, &Identity::new("texts", 1), &wal_options()).unwrap();

@@ -1,5 +1,7 @@
 //! A migration and its undo can stop after any step.
 
+use std::assert_matches;
+
 use openconsensus::PostcardCodec;
 use openconsensus_redb::kv::KvApplication;
 use openconsensus_redb::{Identity, StoresBuilder};
@@ -83,7 +85,7 @@ fn second_migration_is_a_no_op_and_checks_the_cluster_id() {
         let before = files(dir.path());
         assert!(!migrate(&dir).unwrap().was_migrated);
         let other = crate::migrate::<Kv>(&dir, &Options { cluster_id: Some(ClusterId::new(8)), node: None });
-        assert!(matches!(other, Err(MigrateError::OtherClusterId { .. })), "{other:?}");
+        assert_matches!(other, Err(MigrateError::OtherClusterId { .. }));
         assert!(before == files(dir.path()));
     }
 }

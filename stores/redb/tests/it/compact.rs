@@ -1,6 +1,6 @@
 //! Offline compaction.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use futures::executor::block_on;
 use openconsensus::{LogId, RaftLogStorage, RaftStateMachine};
@@ -46,7 +46,7 @@ fn rejects_missing_open_or_corrupt_database() {
     assert!(matches!(compact(&file), Err(OpenError::Io { .. })) && !file.exists());
     let mut state = open_state(dir.path());
     apply(&mut state, [put("key", "needle")]);
-    assert!(matches!(compact(&file), Err(OpenError::Locked { .. })));
+    assert_matches!(compact(&file), Err(OpenError::Locked { .. }));
     drop(state);
 
     let mut bytes = fs::read(&file).unwrap();
@@ -55,6 +55,6 @@ fn rejects_missing_open_or_corrupt_database() {
     }
     fs::write(&file, bytes).unwrap();
     let before = files_of(dir.path());
-    assert!(matches!(compact(&file), Err(OpenError::Damaged { .. })));
+    assert_matches!(compact(&file), Err(OpenError::Damaged { .. }));
     assert!(files_of(dir.path()) == before);
 }

@@ -1,5 +1,6 @@
 //! A corrupt page reaches no reader, snapshot or other page, and stops the store.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::Path;
@@ -84,7 +85,7 @@ fn assert_detected_by(action: impl Fn(&mut KvState) -> io::Result<()>) {
         assert_corrupt(&KvReader::new(&state).get("large").unwrap_err());
         drop(state);
         assert!(files_of(&dir.path().join("snapshots")).is_empty());
-        assert!(matches!(open(dir.path(), KvApplication), Err(OpenError::Damaged { .. })));
+        assert_matches!(open(dir.path(), KvApplication), Err(OpenError::Damaged { .. }));
     }
 }
 
@@ -191,7 +192,7 @@ fn open_detects_a_bit_flip_after_stop_or_kill() {
             flip(&path, text);
             let before = files_of(copy.path());
             let error = open(copy.path(), KvApplication).unwrap_err();
-            assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+            assert_matches!(error, OpenError::Damaged { .. }, "{error}");
             assert!(files_of(copy.path()) == before);
         }
         assert_eq!(KvReader::new(&open_state(dir.path())).get(KEY).unwrap().unwrap(), VALUE);

@@ -1,5 +1,6 @@
 //! Opening a file of arbitrary bytes yields an error with a remedy, never an empty store.
 
+use std::assert_matches;
 use std::path::Path;
 
 use fastrand::Rng;
@@ -27,7 +28,7 @@ fn open_state_file(path: &Path) -> Result<RedbStateMachine<Kv, KvApplication>, O
 
 fn assert_corrupt<T: std::fmt::Debug>(result: Result<T, OpenError>) {
     let error = result.unwrap_err();
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error:?}");
+    assert_matches!(error, OpenError::Damaged { .. });
     let text = error.to_string();
     assert!(text.contains("file.redb") && text.contains("replace the node, under a new id"), "{text}");
 }
@@ -58,8 +59,8 @@ fn database_of_another_program_is_foreign() {
     transaction.open_table(TableDefinition::<u64, u64>::new("other")).unwrap();
     transaction.commit().unwrap();
     drop(database);
-    assert!(matches!(open_file(&path).unwrap_err(), OpenError::Foreign { .. }));
-    assert!(matches!(open_state_file(&path).unwrap_err(), OpenError::Foreign { .. }));
+    assert_matches!(open_file(&path).unwrap_err(), OpenError::Foreign { .. });
+    assert_matches!(open_state_file(&path).unwrap_err(), OpenError::Foreign { .. });
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Opening files that belong to another node, are in use, or cannot be created.
 
+use std::assert_matches;
+
 use openconsensus::{Entries, PostcardCodec, RaftLogStorage};
 use openconsensus_memstore::kv::Kv;
 use openconsensus_redb::kv::KvApplication;
@@ -8,7 +10,7 @@ use openconsensus_redb::{Identity, OpenError, RedbLog, RedbStateMachine};
 use crate::helpers::{append, apply, entries, identity, open, open_log, open_state, put, read_all};
 
 fn assert_names_both(error: &OpenError, found: &str, expected: &str) {
-    assert!(matches!(error, OpenError::WrongIdentity { .. }), "{error}");
+    assert_matches!(error, OpenError::WrongIdentity { .. }, "{error}");
     let text = error.to_string();
     assert!(text.contains(&format!("belongs to {found}, not to {expected}")), "{text}");
 }
@@ -67,10 +69,10 @@ fn open_file_is_locked() {
         &openconsensus_redb::Options::default(),
     )
     .unwrap_err();
-    assert!(matches!(error, OpenError::Locked { .. }), "{error}");
+    assert_matches!(error, OpenError::Locked { .. }, "{error}");
     assert!(error.to_string().contains("log.redb is in use"), "{error}");
     let error = open::<Kv, _>(dir.path(), &identity(), KvApplication).unwrap_err();
-    assert!(matches!(&error, OpenError::Locked { file } if file.ends_with("state.redb")), "{error}");
+    assert_matches!(&error, OpenError::Locked { file } if file.ends_with("state.redb"), "{error}");
     drop((log, state));
     open::<Kv, _>(dir.path(), &identity(), KvApplication).unwrap();
 }
@@ -86,7 +88,7 @@ fn state_and_log_files_are_not_interchangeable() {
         &openconsensus_redb::Options::default(),
     )
     .unwrap_err();
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+    assert_matches!(error, OpenError::Foreign { .. }, "{error}");
     let path = dir.path().join("log.redb");
     let error = RedbStateMachine::<Kv, _>::open_with_codec(
         path,
@@ -97,7 +99,7 @@ fn state_and_log_files_are_not_interchangeable() {
         &openconsensus_redb::Options::default(),
     );
     let error = error.unwrap_err();
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+    assert_matches!(error, OpenError::Foreign { .. }, "{error}");
 }
 
 #[test]
@@ -129,7 +131,7 @@ fn failed_creation_is_an_io_error() {
         &openconsensus_redb::Options::default(),
     )
     .unwrap_err();
-    assert!(matches!(error, OpenError::Io { .. }), "{error}");
+    assert_matches!(error, OpenError::Io { .. }, "{error}");
     // A dangling symlink is an error, not an absent file.
     #[cfg(unix)]
     {

@@ -1,5 +1,6 @@
 //! Regression tests for bugs of other Raft stores. Each describes the bug, and what prevents it here.
 
+use std::assert_matches;
 use std::path::Path;
 
 use fastrand::Rng;
@@ -220,11 +221,11 @@ fn emptied_store_is_not_treated_as_new() {
         std::fs::write(&path, &left).unwrap();
         let alone = RedbLog::<Kv>::open_with_codec(&path, &identity(), PostcardCodec, &Options::default())
             .unwrap_err();
-        assert!(matches!(alone, OpenError::Damaged { .. } | OpenError::Foreign { .. }), "{alone}");
+        assert_matches!(alone, OpenError::Damaged { .. } | OpenError::Foreign { .. }, "{alone}");
         assert_eq!(std::fs::read(&path).unwrap(), left, "the file must be left unchanged for repair");
     }
     std::fs::remove_file(&path).unwrap();
-    assert!(matches!(both().unwrap_err(), OpenError::Damaged { .. }));
+    assert_matches!(both().unwrap_err(), OpenError::Damaged { .. });
     assert!(!path.exists());
     std::fs::write(&path, &original).unwrap();
     drop(both().unwrap());
@@ -448,7 +449,7 @@ fn node_that_lost_its_log_is_not_treated_as_new() {
     std::fs::remove_file(dir.path().join("log.redb")).unwrap();
     for _ in 0..2 {
         let error = open_stores::<Kv, _>(dir.path(), &identity(), KvApplication).map(|_| ()).unwrap_err();
-        assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+        assert_matches!(error, OpenError::Damaged { .. }, "{error}");
         assert!(!dir.path().join("log.redb").exists(), "no new log may be created");
     }
 }
@@ -481,7 +482,7 @@ fn data_of_another_cluster_is_rejected() {
     drop(open_stores::<Kv, _>(dir.path(), &Identity::new("first", 2), KvApplication).unwrap());
     for other in [Identity::new("second", 2), Identity::new("first", 3)] {
         let error = open_stores::<Kv, _>(dir.path(), &other, KvApplication).map(|_| ()).unwrap_err();
-        assert!(matches!(error, OpenError::WrongIdentity { .. }), "{error}");
+        assert_matches!(error, OpenError::WrongIdentity { .. }, "{error}");
     }
     open_stores::<Kv, _>(dir.path(), &Identity::new("first", 2), KvApplication).unwrap();
 }

@@ -1,5 +1,6 @@
 //! Opening a node's data directory: the log and the state must both exist and be consistent.
 
+use std::assert_matches;
 use std::path::Path;
 
 use futures::executor::block_on;
@@ -26,7 +27,7 @@ fn with_entries(dir: &Path, applied: u64) {
 #[track_caller]
 fn assert_corrupt(dir: &Path, file: &str, expected: &str) {
     let error = try_open(dir).unwrap_err();
-    assert!(matches!(&error, OpenError::Damaged { file: found, .. } if found.ends_with(file)), "{error}");
+    assert_matches!(&error, OpenError::Damaged { file: found, .. } if found.ends_with(file), "{error}");
     assert!(error.to_string().contains(expected), "{error}");
 }
 
@@ -62,7 +63,7 @@ fn default_log_is_the_wal() {
     drop((log, state));
     std::fs::remove_dir_all(dir.path().join("log")).unwrap();
     let error = open().map(drop).unwrap_err();
-    assert!(matches!(&error, OpenError::Damaged { file, .. } if file.ends_with("log")), "{error}");
+    assert_matches!(&error, OpenError::Damaged { file, .. } if file.ends_with("log"), "{error}");
 }
 
 /// Opening with the wrong log type must not create an empty log, which would lack the vote and the acknowledged

@@ -1,7 +1,7 @@
 //! Intact data of another program version is reported as unsupported, not corrupt, and no file changes.
 
-use std::io;
 use std::path::Path;
+use std::{assert_matches, io};
 
 use futures::executor::block_on;
 use openconsensus::{
@@ -181,7 +181,7 @@ fn data_of_a_newer_application_is_rejected_unchanged() {
     ] {
         for dir in written_by_new(command) {
             let error = rejected_unchanged(&dir);
-            assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error:?}");
+            assert_matches!(error, OpenError::UnsupportedFormat { .. });
             assert_unsupported(error, cause);
             assert_eq!(block_on(open(&dir, New).unwrap().applied_state()).unwrap().last_applied.index, 1);
         }
@@ -269,7 +269,7 @@ fn inconsistent_log_and_state_are_rejected_unchanged() {
         let batch = ApplyBatch::new(&block_on(state.applied_state()).unwrap(), entries);
         block_on(state.apply(batch)).unwrap();
         drop(state);
-        assert!(matches!(rejected_unchanged(&dir), OpenError::Damaged { .. }));
+        assert_matches!(rejected_unchanged(&dir), OpenError::Damaged { .. });
     }
 }
 

@@ -1,7 +1,7 @@
 //! Building, sending and installing snapshots.
 
-use std::io;
 use std::path::Path;
+use std::{assert_matches, io};
 
 use bytes::Bytes;
 use futures::executor::block_on;
@@ -341,5 +341,5 @@ fn added_tables_block_a_rollback_once_they_have_rows() {
         &openconsensus_redb::Options::default(),
     )
     .unwrap_err();
-    assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+    assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
 }

@@ -1,7 +1,7 @@
 //! `Survivor`: inspecting stopped nodes, to choose the one from which to recover a cluster.
 
-use std::fs;
 use std::path::Path;
+use std::{assert_matches, fs};
 
 use futures::executor::block_on;
 use openconsensus::{HardState, LogId, PostcardCodec, RaftLogStorage};
@@ -101,7 +101,7 @@ fn rejects_survivors_of_different_clusters() {
     let other = tempfile::tempdir().unwrap();
     drop(open::<Kv, _>(other.path(), &Identity::new("other", 1), KvApplication).unwrap());
     let error = Survivor::latest(&[inspect(one.path()), inspect(other.path())]).unwrap_err();
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+    assert_matches!(error, OpenError::Foreign { .. }, "{error}");
     assert!(error.to_string().contains("cluster \"other\""), "{error}");
 }
 
@@ -111,15 +111,15 @@ fn rejects_running_or_stateless_node() {
     let running = openconsensus_redb::StoresBuilder::with_codec(wal.path(), &identity(), PostcardCodec)
         .open::<Kv, _>(KvApplication)
         .unwrap();
-    assert!(matches!(
+    assert_matches!(
         Survivor::<Kv>::look_with_codec(wal.path(), PostcardCodec),
         Err(OpenError::Locked { .. })
-    ));
+    );
     drop(running);
     inspect(wal.path());
     fs::remove_file(redb.path().join("state.redb")).unwrap();
-    assert!(matches!(
+    assert_matches!(
         Survivor::<Kv>::look_with_codec(redb.path(), PostcardCodec),
         Err(OpenError::Foreign { .. })
-    ));
+    );
 }

@@ -3,8 +3,8 @@
 //! `RECORD=1` creates the directory for a new format version. Existing golden files never change.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
+use std::{assert_matches, fs};
 
 use openconsensus::{
     AppliedState, ApplyBatch, Entry, LogId, MessagePackCodec, Payload, RaftStateMachine, SessionId,
@@ -65,7 +65,7 @@ async fn version_1_reads_and_writes_golden_bytes() {
     assert_eq!(node.state().await.items, items);
     // The retry either finds its session expired or gets the cached response. It is never applied again.
     let retried = node.raft.write_in_session(WRITE, ("bolt".into(), 3)).await;
-    assert!(matches!(retried, Ok(3) | Err(openconsensus::WriteError::SessionOver)), "{retried:?}");
+    assert_matches!(retried, Ok(3) | Err(openconsensus::WriteError::SessionOver));
     assert_eq!(node.state().await.items, items);
 }
 

@@ -1,6 +1,6 @@
 //! What opening accepts, repairs and rejects.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use openconsensus::{MessagePackCodec, PostcardCodec, RaftStateMachine};
 use openconsensus_snapshot_store::{Identity, OpenError, Types, open_with};
@@ -36,8 +36,9 @@ async fn any_corruption_of_a_needed_snapshot_is_reported() {
         for bytes in [&flipped, &intact[..offset]] {
             fs::write(&file, bytes).unwrap();
             let error = rejected(dir, || open::<Map>(dir, 1));
-            assert!(
-                matches!(&error, OpenError::Damaged { file: found, .. } if *found == file),
+            assert_matches!(
+                &error,
+                OpenError::Damaged { file: found, .. } if *found == file,
                 "{offset}: {error}"
             );
         }
@@ -80,11 +81,11 @@ async fn a_missing_log_is_not_replaced_by_an_empty_one() {
 async fn another_identity_codec_or_cluster_is_rejected() {
     let dir = stopped(true).await;
     let (dir, own, other) = (dir.path(), Identity::new("test", 1), Identity::new("other", 1));
-    assert!(matches!(rejected(dir, || open::<Map>(dir, 2)), OpenError::WrongIdentity { .. }));
+    assert_matches!(rejected(dir, || open::<Map>(dir, 2)), OpenError::WrongIdentity { .. });
     let as_other = |dir| open_with::<Map, Types<Map>, _>(dir, &other, MessagePackCodec, &small());
-    assert!(matches!(rejected(dir, || as_other(dir)), OpenError::WrongIdentity { .. }));
+    assert_matches!(rejected(dir, || as_other(dir)), OpenError::WrongIdentity { .. });
     let error = rejected(dir, || open_with::<Map, Types<Map>, _>(dir, &own, PostcardCodec, &small()));
-    assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+    assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
 
     let foreign = tempfile::tempdir().unwrap();
     drop(as_other(foreign.path()).unwrap());
@@ -99,17 +100,17 @@ async fn format_file_distinguishes_newer_corrupt_and_foreign_stores() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[28] = 3;
     fs::write(&path, &bytes).unwrap();
-    assert!(matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Damaged { .. }));
+    assert_matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Damaged { .. });
     fs::write(&path, [&bytes[..32], &crc32fast::hash(&bytes[..32]).to_le_bytes()].concat()).unwrap();
     assert_mentions(rejected(dir, || open::<Map>(dir, 1)), "has version 3 of the snapshot store");
 
     fs::remove_file(&path).unwrap();
-    assert!(matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. }));
+    assert_matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. });
     fs::remove_dir_all(dir.join("snapshots")).unwrap();
-    assert!(matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. }));
+    assert_matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. });
     fs::remove_dir_all(dir.join("log")).unwrap();
     fs::write(dir.join("state.redb"), "").unwrap();
-    assert!(matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. }));
+    assert_matches!(rejected(dir, || open::<Map>(dir, 1)), OpenError::Foreign { .. });
 }
 
 #[test]
@@ -128,11 +129,11 @@ fn either_store_locks_the_directory_and_a_reader_does_not() {
     let (log, state) = open::<Map>(dir.path(), 1).unwrap();
     let _reader = state.reader();
     drop(state);
-    assert!(matches!(open::<Map>(dir.path(), 1), Err(OpenError::Locked { .. })));
+    assert_matches!(open::<Map>(dir.path(), 1), Err(OpenError::Locked { .. }));
     drop(log);
     let (log, _state) = open::<Map>(dir.path(), 1).unwrap();
     drop(log);
-    assert!(matches!(open::<Map>(dir.path(), 1), Err(OpenError::Locked { .. })));
+    assert_matches!(open::<Map>(dir.path(), 1), Err(OpenError::Locked { .. }));
 }
 
 #[tokio::test]

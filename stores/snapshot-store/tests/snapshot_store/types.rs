@@ -1,5 +1,6 @@
 //! Any serde state either survives a snapshot, or is rejected with the cause while the log still has everything.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -111,7 +112,7 @@ async fn a_skipped_field_fails_the_snapshot_and_the_log_keeps_it() {
     let node = Node::<Visits>::alone(dir.path()).await;
     node.raft.write(7).await.unwrap();
     assert_mentions(node.raft.snapshot().await.unwrap_err(), "the field `recent` differs");
-    assert!(matches!(node.raft.purge_log(1).await, Err(PurgeError::NotInSnapshot { .. })));
+    assert_matches!(node.raft.purge_log(1).await, Err(PurgeError::NotInSnapshot { .. }));
     assert_eq!(std::fs::read_dir(dir.path().join("snapshots")).unwrap().count(), 0);
     node.raft.write(8).await.unwrap();
     node.raft.shutdown().await;

@@ -1,5 +1,6 @@
 //! A later version adds a field to the state, and an earlier one opens the data only if it would lose nothing.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -79,7 +80,7 @@ async fn run<S: State>(dir: &Path, command: S::Command) -> S {
 #[track_caller]
 fn assert_too_new<S: State>(dir: &Path, cause: &str) {
     let error = rejected(dir, || open::<S>(dir, 1));
-    assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+    assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
     assert_mentions(error, cause);
 }
 

@@ -1,7 +1,7 @@
 //! The failure paths of the protocol, on a backend in memory.
 
-use std::fs;
 use std::io::ErrorKind;
+use std::{assert_matches, fs};
 
 use openconsensus_memstore::kv::Kv;
 use tempfile::TempDir;
@@ -109,7 +109,7 @@ fn outdated_snapshot_is_not_installed() {
     let meta = fake.write(4).meta();
     let early = begin_receiving(&fake, LogId::new(1, 5), &meta).unwrap_err();
     for failure in [early, fake.install(4).unwrap_err()] {
-        assert!(matches!(failure, Failure::Rejected(error) if error.kind() == ErrorKind::InvalidInput));
+        assert_matches!(failure, Failure::Rejected(error) if error.kind() == ErrorKind::InvalidInput);
     }
     assert_eq!(fake.files(), [FIRST]);
 }
@@ -118,9 +118,7 @@ fn outdated_snapshot_is_not_installed() {
 fn rejected_commit_removes_new_file() {
     let mut fake = Fake::new();
     fake.failure = Some(Failure::Rejected(ErrorKind::StorageFull.into()));
-    assert!(
-        matches!(fake.install(6), Err(Failure::Rejected(error)) if error.kind() == ErrorKind::StorageFull)
-    );
+    assert_matches!(fake.install(6), Err(Failure::Rejected(error)) if error.kind() == ErrorKind::StorageFull);
     assert_eq!(fake.files(), [FIRST]);
 }
 
@@ -128,7 +126,7 @@ fn rejected_commit_removes_new_file() {
 fn fatal_commit_keeps_both_files_and_erases_error_kind() {
     let mut fake = Fake::new();
     fake.failure = Some(Failure::Fatal(ErrorKind::StorageFull.into()));
-    assert!(matches!(fake.install(6), Err(Failure::Fatal(error)) if error.kind() == ErrorKind::Other));
+    assert_matches!(fake.install(6), Err(Failure::Fatal(error)) if error.kind() == ErrorKind::Other);
     assert_eq!(fake.files(), [FIRST, "00000002-at-6.snapshot"]);
 }
 
@@ -136,7 +134,7 @@ fn fatal_commit_keeps_both_files_and_erases_error_kind() {
 fn corrupt_store_is_not_reported_as_corrupt_snapshot() {
     let mut fake = Fake::new();
     fake.is_corrupt = true;
-    assert!(matches!(fake.install(6), Err(Failure::Fatal(error)) if error.kind() == ErrorKind::Other));
+    assert_matches!(fake.install(6), Err(Failure::Fatal(error)) if error.kind() == ErrorKind::Other);
     assert_eq!(fake.files(), [FIRST]);
 }
 

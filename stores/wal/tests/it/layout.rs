@@ -1,8 +1,8 @@
 //! The byte layout on a real file system, and recovery after targeted changes to it.
 
-use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::{assert_matches, fs};
 
 use futures::executor::block_on;
 use openconsensus::{
@@ -30,7 +30,7 @@ fn open(dir: &Path) -> Log {
 
 fn corruption_error(dir: &Path) -> String {
     let error = open_as(dir, identity()).unwrap_err();
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert_matches!(error, OpenError::Damaged { .. }, "{error}");
     error.to_string()
 }
 
@@ -278,7 +278,7 @@ fn rejects_wrong_owner_second_open_and_newer_version() {
     assert!(error.to_string().contains("belongs to node 1 of cluster \"test\", not to node 2"), "{error}");
     let second = open(dir.path());
     let error = open_as(dir.path(), identity()).unwrap_err();
-    assert!(matches!(error, OpenError::Locked { .. }), "{error}");
+    assert_matches!(error, OpenError::Locked { .. }, "{error}");
     drop(second);
     change(&segment(dir.path(), 1), |bytes| {
         bytes[8] = 6;
@@ -288,7 +288,7 @@ fn rejects_wrong_owner_second_open_and_newer_version() {
         bytes[12..16].copy_from_slice(&sum.finalize().to_le_bytes());
     });
     let error = open_as(dir.path(), identity()).unwrap_err();
-    assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+    assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
     let text = error.to_string();
     assert!(text.contains("log format version 6, but this program knows version 5"), "{text}");
     assert!(text.ends_with("use the version of the program that wrote it"), "{text}");

@@ -1,6 +1,6 @@
 //! Intact data that a program cannot decode is unsupported, not corrupt, and stays unchanged.
 
-use std::io;
+use std::{assert_matches, io};
 
 use futures::executor::block_on;
 use openconsensus::{
@@ -63,7 +63,7 @@ fn assert_unsupported(dir: &TempDir) {
     let before = files(dir);
     let verified = inspect::verify_decodable::<Older, PostcardCodec>(&ReadOnly::new(dir.path()));
     for error in [open_checked(dir).unwrap_err(), verified.unwrap_err()] {
-        assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+        assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
     }
     assert!(before == files(dir), "a file changed");
 }
@@ -86,7 +86,7 @@ fn newer_vote_is_unsupported() {
     assert_unsupported(&dir);
     let before = files(&dir);
     let error = Log::<Older>::open(&dir, &identity(), &options(65_536)).unwrap_err();
-    assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+    assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
     assert!(before == files(&dir), "a file changed");
 }
 

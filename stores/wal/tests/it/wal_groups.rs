@@ -1,10 +1,10 @@
 //! `WalGroups`: what it asks of the application, and which directories it rejects. `examples/sqlite-groups` tests it with power loss.
 
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{assert_matches, fs};
 
 use futures::executor::block_on;
 use openconsensus::{DeploymentId, Entry, Groups, LogId, Payload, PostcardCodec, RaftLogStorage, StoreId};
@@ -124,7 +124,7 @@ fn open_group_is_neither_opened_again_nor_removed() {
     assert_eq!(block_on(groups.open(7, 1)).err().unwrap().kind(), ErrorKind::ResourceBusy);
     assert_eq!(block_on(groups.remove(7)).unwrap_err().kind(), ErrorKind::ResourceBusy);
     assert_eq!(calls(&groups), ["open 7 1 "]);
-    assert!(matches!(open(&dir), Err(OpenError::Locked { .. })));
+    assert_matches!(open(&dir), Err(OpenError::Locked { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The codec msgpack/1, and session rows of format 2.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -146,10 +147,7 @@ fn session_rows_of_format_2_keep_the_schema_version_and_a_write_without_a_respon
         Payload::InSession(command) => sessions.recall(&command.write),
         other => panic!("{other:?} has no session"),
     });
-    assert!(
-        matches!(recalled, [Ok(Some(Response::Balance(5))), Err(WriteError::SessionOver)]),
-        "{recalled:?}"
-    );
+    assert_matches!(recalled, [Ok(Some(Response::Balance(5))), Err(WriteError::SessionOver)]);
     // Version 2 is in use already, so another such command writes no row.
     let batch = apply(&mut sessions, &[Payload::Command(Command::Audit)]);
     assert_eq!(batch.session_rows::<MessagePackCodec>(&[Response::Done(None)]).unwrap(), []);

@@ -1,5 +1,6 @@
 //! Catch-up of lagging followers and learners, and the leader's memory use meanwhile.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -114,7 +115,7 @@ async fn watch_learner_reports_progress_until_promotable() {
     cluster.start(2).await;
     cluster.log_faults(2).stall();
     let late = raft.add_learner(2, Cluster::address(2), Some(Duration::from_millis(50))).await.unwrap_err();
-    assert!(matches!(late, ChangeMembershipError::StillCatchingUp { id: 2, matched: 0, .. }), "{late}");
+    assert_matches!(late, ChangeMembershipError::StillCatchingUp { id: 2, matched: 0, .. }, "{late}");
     let seen = Arc::new(Mutex::new(Vec::new()));
     let watching = {
         let (raft, seen) = (raft.clone(), seen.clone());
@@ -132,8 +133,9 @@ async fn watch_learner_reports_progress_until_promotable() {
     raft.promote([2]).await.unwrap();
     // Only the leader tracks a learner's progress.
     let error = cluster.raft(2).wait_for_learner(2, long).await.unwrap_err();
-    assert!(
-        matches!(&error, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1),
+    assert_matches!(
+        &error,
+        ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1,
         "{error}"
     );
 }

@@ -1,5 +1,7 @@
 //! Leader failures, and the outcomes of the writes in flight.
 
+use std::assert_matches;
+
 use futures::future::join_all;
 use openconsensus::{RoleName, SnapshotPolicy, WriteError};
 use openconsensus_memstore::kv::Kv;
@@ -194,11 +196,11 @@ async fn two_voters_need_both_to_commit() {
     let election_timeout_ms = cluster.raft(leader).config().election_timeout_ms;
     cluster.reconfigure(leader, |config| config.election_timeout_ms = 300);
     let result = cluster.raft(leader).write(put("k", "2")).await;
-    assert!(matches!(result, Err(WriteError::Unknown { .. })), "{result:?}");
+    assert_matches!(result, Err(WriteError::Unknown { .. }));
     cluster.reconfigure(leader, |config| config.election_timeout_ms = election_timeout_ms);
     cluster.start(3 - leader).await;
     cluster.elect_among(&[1, 2]).await;
-    assert!(matches!(client.write(put("k", "3")).await, Outcome::Applied(_)));
+    assert_matches!(client.write(put("k", "3")).await, Outcome::Applied(_));
     cluster.wait_equal(&[1, 2]).await;
     assert_eq!(cluster.reader(leader).get("k"), Some(b"3".to_vec()));
 }

@@ -1,5 +1,6 @@
 //! Durable in-process clusters: gRPC on loopback ports, and stores on disk.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -256,7 +257,7 @@ async fn wrong_address_is_rejected_with_both_node_ids() {
 
     // The failed attempt changed nothing, so a retry with the right address succeeds.
     raft.initialize(nodes.voters()).await.unwrap();
-    assert!(matches!(nodes.write("k").await, Outcome::Applied(_)));
+    assert_matches!(nodes.write("k").await, Outcome::Applied(_));
     let history = Writes::new();
     history.record("k", &Outcome::Applied(openconsensus_memstore::kv::Response::Previous(None)));
     nodes.check(&history).await;
@@ -298,7 +299,7 @@ async fn wrong_data_dir_is_rejected_with_both_node_ids() {
         .open::<Kv, _>(KvApplication)
         .map(|_| ())
         .unwrap_err();
-    assert!(matches!(error, OpenError::WrongIdentity { .. }));
+    assert_matches!(error, OpenError::WrongIdentity { .. });
     let text = error.to_string();
     assert!(text.contains("node 1 of") && text.contains("node 2 of"), "{text}");
 }
@@ -354,5 +355,5 @@ async fn known_bug_node_joins_only_one_cluster() {
     nodes.restart(2).await;
     let second = nodes.node(2, |node| node.raft.clone()).await.unwrap();
     let rejected = second.initialize([(2, nodes.addresses[&2].clone())].into()).await.unwrap_err();
-    assert!(matches!(rejected, InitializeError::AlreadyInitialized { .. }), "{rejected}");
+    assert_matches!(rejected, InitializeError::AlreadyInitialized { .. }, "{rejected}");
 }

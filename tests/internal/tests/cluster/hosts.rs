@@ -3,10 +3,10 @@
 mod lifecycle;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
+use std::{assert_matches, io};
 
 use futures::FutureExt;
 use futures::future::join_all;
@@ -210,8 +210,8 @@ async fn shutdown_stops_node_that_is_opening() {
     let host = host.await.unwrap();
     let (opened, ()) = tokio::join!(host.open(7, 1), host.shutdown());
     let written = opened.unwrap().write(put("k", "v")).await;
-    assert!(matches!(written, Err(WriteError::Fatal(Fatal::Stopped))), "{written:?}");
-    assert!(matches!(host.open(8, 1).await, Err(OpenError::Stopped)));
+    assert_matches!(written, Err(WriteError::Fatal(Fatal::Stopped)));
+    assert_matches!(host.open(8, 1).await, Err(OpenError::Stopped));
     assert!(host.nodes().is_empty());
 }
 

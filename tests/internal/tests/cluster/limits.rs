@@ -1,5 +1,6 @@
 //! Limits are enforced, and every pending request gets a response.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -78,7 +79,7 @@ async fn raising_limits_admits_queued_writes() {
     let long = || put("long", vec![0; 6000]);
     let wrong = Config { command_bytes_max: 20_001, ..raft.config() };
     assert_eq!(raft.reconfigure(wrong).unwrap_err().name, "command_bytes_max");
-    assert!(matches!(raft.write(long()).await, Err(WriteError::TooLarge { limit: 5000, .. })));
+    assert_matches!(raft.write(long()).await, Err(WriteError::TooLarge { limit: 5000, .. }));
 
     let before = cluster.wait_equal(&[1, 2, 3]).await;
     stall_followers(&cluster, leader);
@@ -177,7 +178,7 @@ async fn shutdown_fails_all_pending_requests() {
     assert!(10 <= unknown, "appended writes must be unknown, but only {unknown} are");
     assert_eq!(waiting.await.unwrap(), Err(WaitError::Fatal(Fatal::Stopped)));
     let transferred = timeout(LONG, transferring).await.expect("the transfer hung").unwrap();
-    assert!(matches!(transferred, Err(TransferError::Fatal(Fatal::Stopped))), "{transferred:?}");
+    assert_matches!(transferred, Err(TransferError::Fatal(Fatal::Stopped)));
     timeout(LONG, changing).await.expect("the change hung").unwrap().expect_err("the change must fail");
 
     assert_eq!(raft.write(put("k", "v")).await, Err(WriteError::Fatal(Fatal::Stopped)));
@@ -203,7 +204,7 @@ async fn shutdown_fails_reads_awaiting_quorum() {
     timeout(LONG, raft.shutdown()).await.expect("shutdown hung");
     for read in reads {
         let result = timeout(LONG, read).await.expect("a read hung").unwrap();
-        assert!(matches!(result, Err(ReadError::Fatal(Fatal::Stopped))), "{result:?}");
+        assert_matches!(result, Err(ReadError::Fatal(Fatal::Stopped)));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Membership changes.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -171,7 +172,7 @@ async fn leader_removes_itself_and_transfers_leadership() {
     assert_eq!((metrics.role, metrics.standing), (RoleName::Follower, Standing::Removed));
     assert_eq!(metrics.counters.transfers_succeeded, 1);
     let error = cluster.raft(old).write(put("k", "v")).await.unwrap_err();
-    assert!(matches!(&error, WriteError::NotLeader { leader: Some(hint) } if hint.id == new), "{error}");
+    assert_matches!(&error, WriteError::NotLeader { leader: Some(hint) } if hint.id == new, "{error}");
     load.acknowledged(20).await;
     cluster.stop(old).await;
     let history = load.stop().await;
@@ -359,8 +360,9 @@ async fn followers_forward_membership_changes() {
     cluster.start(5).await;
     // Only the leader can wait for catch-up, so a follower rejects this without adding the learner.
     let rejected = follower.add_learner(4, Cluster::address(4), LONG).await.unwrap_err();
-    assert!(
-        matches!(&rejected, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == leader),
+    assert_matches!(
+        &rejected,
+        ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == leader,
         "{rejected}"
     );
     assert!(!cluster.metrics(leader).membership.membership.is_member(4));

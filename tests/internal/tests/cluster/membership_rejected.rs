@@ -1,5 +1,6 @@
 //! Rejected membership changes: each reports its reason and has no effect.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -126,7 +127,7 @@ async fn rejects_promotion_of_lagging_learner() {
     assert!((400..=520).contains(&behind), "{behind} behind");
     let voters = MembershipChange::SetVoters([1, 2, 3, 4].into());
     let error = expect_rejection(&cluster, voters.clone()).await;
-    assert!(matches!(error, ChangeMembershipError::NotCaughtUp { .. }), "{error}");
+    assert_matches!(error, ChangeMembershipError::NotCaughtUp { .. }, "{error}");
     cluster.log_faults(4).release();
     cluster.wait_equal(&[1, 2, 3, 4]).await;
     eventually("the leader to see the learner catch up", || {

@@ -1,5 +1,6 @@
 //! Partitions, and networks that drop, delay, duplicate and reorder messages.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::{Config, RoleName, SnapshotPolicy, Tuning, WriteError};
@@ -35,7 +36,7 @@ async fn only_majority_partition_commits() {
     eventually("the minority's leader to step down", stepped_down).await;
     for id in &minority {
         let result = cluster.raft(*id).write(put("refused", "1")).await;
-        assert!(matches!(result, Err(WriteError::NotLeader { .. })), "{result:?}");
+        assert_matches!(result, Err(WriteError::NotLeader { .. }));
     }
 
     cluster.network().heal();

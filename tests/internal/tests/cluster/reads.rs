@@ -1,5 +1,6 @@
 //! Linearizable reads, on the leader and on followers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::{Freshness, ReadError};
@@ -56,9 +57,9 @@ async fn reads_wait_only_for_their_freshness() {
     assert!(raft.read_with(Freshness::Local).await.is_ok());
     cluster.reconfigure(follower, |config| config.tuning.read_timeout_ms = 50);
     let ahead = raft.read_with(Freshness::Entry(first + 9)).await;
-    assert!(matches!(ahead, Err(ReadError::Behind { needed, .. }) if needed == first + 9), "{ahead:?}");
+    assert_matches!(ahead, Err(ReadError::Behind { needed, .. }) if needed == first + 9);
     let late = raft.read_with(Freshness::Within(Duration::ZERO)).await;
-    assert!(matches!(late, Err(ReadError::NotConfirmed { .. })), "{late:?}");
+    assert_matches!(late, Err(ReadError::NotConfirmed { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -72,11 +73,11 @@ async fn isolated_leader_rejects_reads() {
     cluster.reconfigure(old, |config| config.tuning.read_timeout_ms = 300);
     // Reads must fail both before and after the others elect a new leader.
     let early = client.read_at(old, "k").await;
-    assert!(matches!(early, Err(ReadError::NotConfirmed { .. })), "{early:?}");
+    assert_matches!(early, Err(ReadError::NotConfirmed { .. }));
     let new = cluster.elect_instead_of(old).await;
     cluster.raft(new).write(put("k", "2")).await.unwrap();
     let late = client.read_at(old, "k").await;
-    assert!(matches!(late, Err(ReadError::NotConfirmed { .. })), "{late:?}");
+    assert_matches!(late, Err(ReadError::NotConfirmed { .. }));
     assert_eq!(client.read_at(new, "k").await.unwrap(), Some(b"2".to_vec()));
     cluster.reconfigure(old, |config| config.tuning.read_timeout_ms = read_timeout_ms);
     cluster.network().heal();
@@ -91,7 +92,7 @@ async fn isolated_follower_rejects_reads() {
     let follower = other_than(&cluster, leader);
     cluster.network().isolate(follower);
     let result = cluster.client().read_at(follower, "k").await;
-    assert!(matches!(result, Err(ReadError::NotConfirmed { .. })), "{result:?}");
+    assert_matches!(result, Err(ReadError::NotConfirmed { .. }));
 }
 
 /// A node may never apply the read index that it got from the leader, for example if it is removed first. The read must

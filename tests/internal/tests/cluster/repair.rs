@@ -1,5 +1,6 @@
 //! Disaster recovery: building a new cluster from a survivor or a backup after the quorum is lost.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -292,7 +293,7 @@ async fn backup_restores_to_cluster_with_other_members() {
     let backup = old.raft(leader).open_snapshot(0).await.unwrap();
     let rejected =
         restore_cluster(5, [(5, node)].into(), CrashRuntime::new(7), log, state_machine(), backup).await;
-    assert!(matches!(rejected, Err(RepairError::NotEmpty { .. })), "{rejected:?}");
+    assert_matches!(rejected, Err(RepairError::NotEmpty { .. }));
     new.start(5).await;
     new.elect_among(&[2, 5, 6]).await;
     new.wait_equal(&[2, 5, 6]).await;
@@ -375,7 +376,7 @@ async fn recovery_rejects_empty_stores() {
     let state_machine = MemStateMachine::persistent(&cluster.machine_disk(1));
     let rejected =
         recover_cluster(1, Cluster::address(1), CrashRuntime::new(7), cluster.log(1), state_machine);
-    assert!(matches!(rejected.await, Err(RepairError::Empty)));
+    assert_matches!(rejected.await, Err(RepairError::Empty));
 }
 
 /// Node 1 leads a cluster with one imported key. Nodes 2 and 3 run, and are empty.

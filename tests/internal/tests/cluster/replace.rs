@@ -1,5 +1,6 @@
 //! Replacing a member, with failures along the way.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::{ChangeMembershipError, LogId};
@@ -38,10 +39,7 @@ async fn start_stalled_replacement(cluster: &Cluster, old: u64, new: u64) {
     cluster.start(new).await;
     cluster.log_faults(new).stall();
     let result = replace(cluster, old, new, Duration::from_millis(1)).await;
-    assert!(
-        matches!(result, Err(ChangeMembershipError::StillCatchingUp { id, .. }) if id == new),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(ChangeMembershipError::StillCatchingUp { id, .. }) if id == new);
 }
 
 async fn voters(cluster: &Cluster) -> Vec<u64> {
@@ -77,7 +75,7 @@ async fn superseded_replacement_fails() {
     cluster.start(5).await;
     let (first, second) = tokio::join!(replace(&cluster, lost, 4, LONG), replace(&cluster, lost, 5, LONG));
     second.unwrap();
-    assert!(matches!(first, Err(ChangeMembershipError::UnknownNode { id: 4, .. })), "{first:?}");
+    assert_matches!(first, Err(ChangeMembershipError::UnknownNode { id: 4, .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,7 +139,7 @@ async fn voter_cannot_be_successor() {
     }
     // Node 9 was never a member, so this is no repeat of a completed replacement.
     let rejected = replace(&cluster, 9, 3, LONG).await;
-    assert!(matches!(rejected, Err(ChangeMembershipError::UnknownNode { id: 9, .. })), "{rejected:?}");
+    assert_matches!(rejected, Err(ChangeMembershipError::UnknownNode { id: 9, .. }));
     // A learner is a valid successor.
     replace(&cluster, 1, 4, LONG).await.unwrap();
     assert_eq!(voters(&cluster).await, [2, 3, 4]);

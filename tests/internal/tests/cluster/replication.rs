@@ -1,5 +1,6 @@
 //! Election and replication without faults, and the validation of requests.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -202,7 +203,7 @@ async fn initialize_succeeds_once_and_only_on_voter() {
     raft.initialize(nodes(&[1])).await.unwrap();
     cluster.leader().await;
     let again = raft.initialize(nodes(&[1])).await;
-    assert!(matches!(again, Err(InitializeError::AlreadyInitialized { .. })), "{again:?}");
+    assert_matches!(again, Err(InitializeError::AlreadyInitialized { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -215,7 +216,7 @@ async fn initialize_may_be_called_on_every_node() {
     for id in 1..=3 {
         // Later calls find the node already initialized by the first.
         let result = cluster.raft(id).initialize(nodes.clone()).await;
-        assert!(matches!(result, Ok(()) | Err(InitializeError::AlreadyInitialized { .. })), "{result:?}");
+        assert_matches!(result, Ok(()) | Err(InitializeError::AlreadyInitialized { .. }));
     }
     cluster.leader().await;
     cluster.client().must_write(put("k", "v")).await;
@@ -226,7 +227,7 @@ async fn initialize_may_be_called_on_every_node() {
 async fn start_rejects_invalid_config() {
     let cluster = Cluster::new(options(|config| config.tuning.heartbeat_interval_ms = Some(10_000)));
     let error = cluster.try_start(1).await.expect_err("the heartbeat interval is too long");
-    assert!(matches!(error, StartError::Config(_)));
+    assert_matches!(error, StartError::Config(_));
     assert!(error.to_string().starts_with("heartbeat_interval_ms is 10000"), "{error}");
     assert!(error.to_string().contains("allowed: 1 to 2500"), "{error}");
 }
@@ -239,7 +240,7 @@ async fn non_member_stays_idle() {
     cluster.wait_equal(&[1, 2, 3]).await;
     let metrics = non_member.metrics().latest();
     assert_eq!((metrics.term, metrics.role, metrics.last.index), (0, RoleName::Follower, 0));
-    assert!(matches!(non_member.write(put("k", "v")).await, Err(WriteError::NotLeader { leader: None })));
+    assert_matches!(non_member.write(put("k", "v")).await, Err(WriteError::NotLeader { leader: None }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ mod slow_peers;
 mod stored_once;
 mod triggers;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::monitoring::ProgressName;
@@ -256,8 +257,9 @@ async fn failed_snapshot_build_is_not_fatal() {
     cluster.client().must_write(put("more", "1")).await;
     cluster.machine_faults(1).fail_write(1);
     let error = cluster.raft(1).snapshot().await.unwrap_err();
-    assert!(
-        matches!(&error, SnapshotError::Failed(error) if error.to_string().contains("made to fail")),
+    assert_matches!(
+        &error,
+        SnapshotError::Failed(error) if error.to_string().contains("made to fail"),
         "{error}"
     );
     cluster.client().must_write(put("even more", "2")).await;

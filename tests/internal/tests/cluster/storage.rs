@@ -1,5 +1,7 @@
 //! Stores that fail, fill up and stall.
 
+use std::assert_matches;
+
 use openconsensus::{Fatal, ReadError, WriteError};
 use openconsensus_tests::{Cluster, ClusterOptions, Load, StateKind, StoreFaults, eventually, put};
 
@@ -81,8 +83,9 @@ async fn transient_write_failure_is_fatal() {
     for nth in [1, 2, 5] {
         let reason =
             check_failure(true, |cluster, id| cluster.log_faults(id).fail_write(nth), |_, _| {}).await;
-        assert!(
-            matches!(&reason, Fatal::LogStorage(error) if error.to_string().contains("made to fail")),
+        assert_matches!(
+            &reason,
+            Fatal::LogStorage(error) if error.to_string().contains("made to fail"),
             "{reason}"
         );
     }
@@ -93,7 +96,7 @@ async fn state_machine_failure_is_fatal() {
     for is_leader in [true, false] {
         let fail = |cluster: &Cluster, id| cluster.machine_faults(id).fail_write(3);
         let reason = check_failure(is_leader, fail, |_, _| {}).await;
-        assert!(matches!(reason, Fatal::StateMachine(_)), "{reason}");
+        assert_matches!(reason, Fatal::StateMachine(_), "{reason}");
     }
 }
 

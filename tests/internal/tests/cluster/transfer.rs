@@ -1,5 +1,7 @@
 //! Leadership transfer.
 
+use std::assert_matches;
+
 use futures::future::join_all;
 use openconsensus::{ChangeMembershipError, Fatal, RoleName, TransferError, WriteError};
 use openconsensus_memstore::kv::Response;
@@ -69,10 +71,7 @@ async fn write_during_a_transfer_has_a_known_outcome() {
     let (transferred, written) =
         futures::join!(leader.transfer_leadership(Some(target)), leader.write(put("k", "v")));
     assert_eq!(transferred, Ok(target));
-    assert!(
-        matches!(written, Ok(Response::Previous(None)) | Err(WriteError::NotLeader { .. })),
-        "{written:?}"
-    );
+    assert_matches!(written, Ok(Response::Previous(None)) | Err(WriteError::NotLeader { .. }));
     assert_eq!(cluster.leader().await, target);
 }
 
@@ -162,7 +161,7 @@ async fn transfer_to_non_voter_is_rejected() {
     let wait = Some(std::time::Duration::from_mins(1));
     raft.add_learner(4, Cluster::address(4), wait).await.unwrap();
     let error = raft.transfer_leadership(Some(4)).await.unwrap_err();
-    assert!(matches!(error, TransferError::NotAVoter { target: 4, .. }), "{error}");
+    assert_matches!(error, TransferError::NotAVoter { target: 4, .. }, "{error}");
     // A follower returns the same error.
     let error = cluster.raft(other_than(&cluster, leader)).transfer_leadership(Some(4)).await.unwrap_err();
     assert_eq!(error, TransferError::NotAVoter { target: 4, voters: [1, 2, 3].into() });

@@ -1,5 +1,6 @@
 //! The start of a cluster, in virtual time.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ fn call_succeeds_if_the_first_entry_arrives_during_its_handshake() {
             join(cluster.raft(2).initialize(nodes(1..=3)), heal).await.0
         };
         let results = join(cluster.raft(1).initialize(nodes(1..=3)), late).await;
-        assert!(matches!(results, (Ok(()), Ok(()))), "{results:?}");
+        assert_matches!(results, (Ok(()), Ok(())));
     });
 }
 
@@ -90,10 +91,7 @@ fn nodes_that_start_in_any_order_on_lossy_links_form_one_cluster() {
                 cluster.start(id).await;
                 while let Err(InitializeError::Join(error)) = cluster.raft(id).initialize(nodes(1..=3)).await
                 {
-                    assert!(
-                        matches!(error, JoinError::Silent { .. } | JoinError::Founding { .. }),
-                        "{error}"
-                    );
+                    assert_matches!(error, JoinError::Silent { .. } | JoinError::Founding { .. }, "{error}");
                     assert!(sim.elapsed() < Duration::from_secs(10), "{error}");
                 }
             };
@@ -110,10 +108,7 @@ fn node_that_joins_with_another_list_does_not_report_success() {
         let cluster = empty_nodes(&sim, 3).await;
         let results =
             join_all([1, 2].map(async |id| cluster.raft(id).initialize(nodes(1..=id + 1)).await)).await;
-        assert!(
-            matches!(results[..], [Ok(()), Err(InitializeError::AlreadyInitialized { .. })]),
-            "{results:?}"
-        );
+        assert_matches!(results[..], [Ok(()), Err(InitializeError::AlreadyInitialized { .. })]);
     });
 }
 
@@ -130,7 +125,7 @@ fn wiped_node_does_not_bootstrap_while_its_cluster_calls() {
         for seconds in [1, 10] {
             sim.world().let_pass(Duration::from_secs(seconds)).await;
             let result = cluster.raft(1).initialize(nodes([1])).await;
-            assert!(matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. }))), "{result:?}");
+            assert_matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. })));
         }
         assert!(!cluster.raft(1).is_initialized());
 

@@ -1,10 +1,10 @@
 //! Replica comparison, in virtual time.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{assert_matches, io};
 
 use futures::FutureExt;
 use futures::future::{join, join_all};
@@ -200,7 +200,7 @@ fn diverged_nodes_are_reported_until_they_agree_again() {
         }
         assert_eq!(serving(&cluster).await, [1, 2, 3]);
         let (leader, error) = (cluster.leader().await, cluster.raft(1).compare_replicas(MINUTE).await);
-        assert!(matches!(error, Err(CompareError::NotLeader { leader: Some(hint) }) if hint.id == leader));
+        assert_matches!(error, Err(CompareError::NotLeader { leader: Some(hint) }) if hint.id == leader);
     });
 }
 
@@ -217,7 +217,7 @@ fn diverged_node_serves_nothing_even_after_a_crash_until_an_operator_clears_it()
         assert_eq!(cluster.raft(3).read_with(Freshness::Local).await, Err(ReadError::Diverged));
         assert_eq!((serving(&cluster).await, diverged_flags(&cluster)[2]), (vec![1, 2], Some(true)));
         let error = cluster.raft(3).write(put("any", "")).await.unwrap_err();
-        assert!(matches!(error, WriteError::WrongNode { leader: Some(hint), .. } if hint.id == 1));
+        assert_matches!(error, WriteError::WrongNode { leader: Some(hint), .. } if hint.id == 1);
         assert_eq!(cluster.raft(1).metrics().health().peer(3).unwrap().fault, Some(HealthFault::Diverged));
         let transfer = cluster.raft(1).transfer_leadership(Some(3)).await;
         assert_eq!(transfer, Err(TransferError::Declined { target: 3 }));
@@ -464,13 +464,13 @@ fn abandoned_comparison_releases_its_views() {
 
         let deposed = views(3).then(|()| leader.transfer_leadership(Some(2)));
         let (comparison, transfer) = join(leader.compare_replicas(MINUTE), deposed).await;
-        assert!(matches!(comparison, Err(CompareError::NotLeader { .. })), "{comparison:?} {transfer:?}");
+        assert_matches!(comparison, Err(CompareError::NotLeader { .. }), "{comparison:?} {transfer:?}");
         views(0).await;
 
         let leader = cluster.raft(cluster.leader().await);
         let (comparison, ()) =
             join(leader.compare_replicas(MINUTE), views(3).then(|()| leader.shutdown())).await;
-        assert!(matches!(comparison, Err(CompareError::Fatal(_))));
+        assert_matches!(comparison, Err(CompareError::Fatal(_)));
         views(0).await;
     });
 }

@@ -1,5 +1,6 @@
 //! Lease reads on complete nodes, across machine suspension, wall-clock jumps and restarts.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::{AsyncRuntime, Config, Freshness};
@@ -22,7 +23,7 @@ type Cluster = SimCluster<KvApplication>;
 async fn three_voters(sim: &Sim) -> Cluster {
     let app = KvApplication::new(StateKind::Volatile);
     let cluster = SimCluster::of_voters(sim, 3, options(), app).await;
-    assert!(matches!(cluster.write(put("key", "old")).await, Outcome::Applied(_)));
+    assert_matches!(cluster.write(put("key", "old")).await, Outcome::Applied(_));
     // The first heartbeats of a term grant no lease: they arrive before the term is durable.
     let leader = cluster.leader().await;
     cluster.until(ms(1_000), "a lease", || cluster.metrics(leader).lease_ms).await;
@@ -42,7 +43,7 @@ async fn leader_other_than(cluster: &Cluster, id: u64) -> u64 {
 }
 
 async fn write(cluster: &Cluster, value: &str) {
-    assert!(matches!(cluster.write(put("key", value)).await, Outcome::Applied(_)));
+    assert_matches!(cluster.write(put("key", value)).await, Outcome::Applied(_));
 }
 
 fn lease_reads(cluster: &Cluster, id: u64) -> u64 {

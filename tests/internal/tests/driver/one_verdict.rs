@@ -1,9 +1,9 @@
 //! One verdict about a state: the library finds it, it outlives terms, restarts and recoveries, and a correct program never gets one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{assert_matches, io};
 
 use futures::FutureExt;
 use futures::future::join_all;
@@ -183,7 +183,7 @@ enum Verdict {
 
 async fn serves(raft: &Raft<Kv>) -> bool {
     let read = raft.read().await;
-    assert!(matches!(read, Ok(_) | Err(ReadError::Diverged)), "node {}: {read:?}", raft.id());
+    assert_matches!(read, Ok(_) | Err(ReadError::Diverged), "node {}: {read:?}", raft.id());
     read.is_ok()
 }
 

@@ -1,10 +1,10 @@
 //! No call waits in silence: it ends before the stall timeout, or the node logs one warning with the cause.
 
 use std::fmt::Debug;
-use std::io;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{assert_matches, io};
 
 use futures::StreamExt;
 use futures::future::{Either, join, join_all, select};
@@ -213,7 +213,7 @@ async fn observe<T>(cluster: &Cluster, call: impl Future<Output = T>) -> (Option
 
 #[track_caller]
 fn assert_one(warnings: &[String], text: &str) {
-    assert!(matches!(warnings, [warning] if warning.contains(text)), "expected {text:?}: {warnings:#?}");
+    assert_matches!(warnings, [warning] if warning.contains(text), "expected {text:?}: {warnings:#?}");
 }
 
 async fn outcome(cluster: &Cluster, name: &str, place: Place) -> String {
@@ -289,7 +289,7 @@ fn session_keeps_an_unknown_outcome_when_its_node_is_removed() {
             cluster.network().heal();
         };
         let (outcome, _) = observe(cluster, join(session.write(&command), removal)).await;
-        assert!(matches!(outcome, Some((Err(WriteError::Unknown { .. }), ()))), "{outcome:?}");
+        assert_matches!(outcome, Some((Err(WriteError::Unknown { .. }), ())));
     });
 }
 
@@ -302,7 +302,7 @@ fn session_waits_until_its_node_is_added() {
             cluster.raft(1).add_learner(4, address(4), None).await.unwrap();
         };
         let (outcome, warnings) = observe(cluster, join(session.write(&command), addition)).await;
-        assert!(matches!(outcome, Some((Ok(_), ()))), "{outcome:?}");
+        assert_matches!(outcome, Some((Ok(_), ())));
         assert_one(&warnings, Place::Uninitialized.cause());
     });
 }

@@ -1,5 +1,6 @@
 //! Clusters with a witness. `liveness::placement` has those with sick nodes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -74,7 +75,7 @@ pub(crate) async fn write(cluster: &SimCluster<App>, keys: std::ops::Range<u64>)
     for key in keys {
         let outcome =
             cluster.write_once(&cluster.session().unwrap(), put(format!("row{key}"), "v"), TIMEOUT).await;
-        assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}: {cluster:?}");
+        assert_matches!(outcome, Outcome::Applied(_), "{outcome:?}: {cluster:?}");
     }
 }
 
@@ -137,22 +138,19 @@ fn a_witness_serves_no_client_and_keeps_its_kind() {
         sim.run(async {
             let cluster = start(sim, 3, &[3], SimOptions::default()).await;
             let (leader, witness) = (cluster.raft(cluster.leader().await), cluster.raft(3));
-            assert!(matches!(witness.read().await, Err(ReadError::Witness)));
-            assert!(matches!(
+            assert_matches!(witness.read().await, Err(ReadError::Witness));
+            assert_matches!(
                 witness.write(put("k", "v")).await,
                 Err(WriteError::NotLeader { leader: Some(_) })
-            ));
+            );
             assert!(witness.open_snapshot(0).await.is_err());
-            assert!(matches!(
-                leader.transfer_leadership(Some(3)).await,
-                Err(TransferError::NotAVoter { .. })
-            ));
+            assert_matches!(leader.transfer_leadership(Some(3)).await, Err(TransferError::NotAVoter { .. }));
             let alone = leader.change_membership(MembershipChange::SetVoters([3].into()), None).await;
-            assert!(matches!(alone, Err(ChangeMembershipError::Placement { .. })), "{alone:?}");
+            assert_matches!(alone, Err(ChangeMembershipError::Placement { .. }));
 
             cluster.stop(3).await;
             cluster.app().witnesses.lock().unwrap().clear();
-            assert!(matches!(cluster.try_start(3).await, Err(StartError::Incompatible(_))));
+            assert_matches!(cluster.try_start(3).await, Err(StartError::Incompatible(_)));
         });
     });
 }

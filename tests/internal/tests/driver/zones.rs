@@ -1,5 +1,6 @@
 //! Zone-aware commit: outages of a zone, and the operator's remedies.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::{ChangeMembershipError, LogId, MembershipChange, WriteError};
@@ -33,39 +34,44 @@ fn writes_name_the_lost_zone_until_the_rule_is_relaxed() {
         6,
         |sim| {
             sim.run(async {
-            let cluster = start_in_zones(sim, "aab", &[]).await;
-            cluster.kill(3);
-            // This write may be appended before the leader notices.
-            assert!(cluster.write_at(1, put("pending", "v"), Duration::from_secs(3)).await.is_err());
-            if sim.seed() % 2 == 0 {
-                // A new leader cannot even commit its first entry.
-                for id in [1, 2] {
-                    cluster.kill(id);
-                    cluster.start(id).await;
+                let cluster = start_in_zones(sim, "aab", &[]).await;
+                cluster.kill(3);
+                // This write may be appended before the leader notices.
+                assert!(cluster.write_at(1, put("pending", "v"), Duration::from_secs(3)).await.is_err());
+                if sim.seed() % 2 == 0 {
+                    // A new leader cannot even commit its first entry.
+                    for id in [1, 2] {
+                        cluster.kill(id);
+                        cluster.start(id).await;
+                    }
                 }
-            }
-            cluster.world().let_pass(Duration::from_secs(5)).await;
-            let leader = cluster.some_leader().expect("a quorum is up");
-            let term = cluster.metrics(leader).term;
-            for id in [1, 2] {
-                let error = cluster.write_at(id, put("rejected", "v"), TIMEOUT).await.unwrap_err();
-                assert!(
-                    matches!(&error, WriteError::ZonesUnavailable { reason } if reason.contains(r#"{"b"}"#)),
-                    "{error}"
-                );
-            }
-            cluster.world().let_pass(Duration::from_secs(5)).await;
-            assert_eq!(cluster.metrics(leader).term, term, "the leader stays");
+                cluster.world().let_pass(Duration::from_secs(5)).await;
+                let leader = cluster.some_leader().expect("a quorum is up");
+                let term = cluster.metrics(leader).term;
+                for id in [1, 2] {
+                    let error = cluster.write_at(id, put("rejected", "v"), TIMEOUT).await.unwrap_err();
+                    assert_matches!(
+                        &error,
+                        WriteError::ZonesUnavailable { reason } if reason.contains(r#"{"b"}"#),
+                        "{error}"
+                    );
+                }
+                cluster.world().let_pass(Duration::from_secs(5)).await;
+                assert_eq!(cluster.metrics(leader).term, term, "the leader stays");
 
-            cluster.raft(leader).change_membership(MembershipChange::SetCommitZones(1), None).await.unwrap();
-            write(&cluster, 1..3).await;
-            let raised = change(&cluster, MembershipChange::SetCommitZones(2)).await;
-            assert!(matches!(raised, Err(ChangeMembershipError::Placement { .. })), "{raised:?}");
+                cluster
+                    .raft(leader)
+                    .change_membership(MembershipChange::SetCommitZones(1), None)
+                    .await
+                    .unwrap();
+                write(&cluster, 1..3).await;
+                let raised = change(&cluster, MembershipChange::SetCommitZones(2)).await;
+                assert_matches!(raised, Err(ChangeMembershipError::Placement { .. }));
 
-            cluster.start(3).await;
-            cluster.converge().await;
-            change(&cluster, MembershipChange::SetCommitZones(2)).await.unwrap();
-        });
+                cluster.start(3).await;
+                cluster.converge().await;
+                change(&cluster, MembershipChange::SetCommitZones(2)).await.unwrap();
+            });
         },
     );
 }
@@ -86,8 +92,9 @@ fn changes_that_break_the_rule_are_rejected() {
                 MembershipChange::SetCommitZones(3),
             ] {
                 let changed = change(&cluster, bad.clone()).await;
-                assert!(
-                    matches!(changed, Err(ChangeMembershipError::Placement { .. })),
+                assert_matches!(
+                    changed,
+                    Err(ChangeMembershipError::Placement { .. }),
                     "{bad:?}: {changed:?}"
                 );
             }
@@ -108,7 +115,7 @@ fn a_replacement_must_leave_enough_zones_up() {
                 cluster.world().let_pass(Duration::from_secs(2)).await;
                 let replaced =
                     cluster.raft(cluster.leader().await).replace(4, 6, "node-6".into(), TIMEOUT).await;
-                assert!(matches!(replaced, Err(ChangeMembershipError::Placement { .. })), "{replaced:?}");
+                assert_matches!(replaced, Err(ChangeMembershipError::Placement { .. }));
                 write(&cluster, 1..2).await;
             });
         },

@@ -1,6 +1,7 @@
 //! A leader that gets heartbeat responses but cannot commit steps down. If no other node can commit either, leaders
 //! back off instead of stepping down repeatedly.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
@@ -209,7 +210,7 @@ fn former_leader_campaigns_only_after_its_queued_heartbeats() {
         queue.borrow_mut().drain(..2).for_each(|msg| cluster.deliver(msg));
     }
     cluster.run(2 * ELECTION_TIMEOUT_MS);
-    assert!(matches!(cluster.leader(), Some(2 | 3)), "{}", cluster.describe());
+    assert_matches!(cluster.leader(), Some(2 | 3), "{}", cluster.describe());
 }
 
 /// The leader has appended its own removal, so no voter asks for its vote.
@@ -348,5 +349,5 @@ fn two_sick_leaders_in_a_row_cost_one_stall_timeout_each() {
     cluster
         .run_but(2 * STALL_MS + 2 * ELECTION_TIMEOUT_MS, |msg| [1, 5].contains(&msg.from) && msg.is_append());
     assert_eq!(cluster.metrics(5).counters.elections_won, 1, "{}", cluster.describe());
-    assert!(matches!(cluster.leader(), Some(2..=4)), "{}", cluster.describe());
+    assert_matches!(cluster.leader(), Some(2..=4), "{}", cluster.describe());
 }

@@ -1,5 +1,6 @@
 //! Rules that delay a change of leader or choose the successor, each in a situation that goes wrong without it.
 
+use std::assert_matches;
 use std::cell::RefCell;
 
 use openconsensus::engine::{Input, Reply};
@@ -84,7 +85,7 @@ fn new_leader_in_a_zone_outage_learns_the_commit_index_before_it_transfers() {
     let read = cluster.read(1);
     cluster.run(TIMEOUT);
     assert!(cluster.is_leader(1), "{}", cluster.describe());
-    assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })), "{:?}", cluster.reply(read));
+    assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
 }
 
 /// The operator's transfer has held writes for its whole timeout, and the leader's own would hold them again.
@@ -110,7 +111,7 @@ fn two_leaders_that_cannot_commit_do_not_keep_choosing_each_other() {
     let is_lost = |letter: &Letter| 4 <= letter.from && letter.is_append();
     cluster.write(5, 7);
     cluster.run_but(6 * STALL, is_lost);
-    assert!(matches!(cluster.leader(), Some(1..=3)), "{}", cluster.describe());
+    assert_matches!(cluster.leader(), Some(1..=3), "{}", cluster.describe());
 }
 
 /// The late recovery that the book lists. Each of nodes 4 and 5 has the other's entries and reports no fault, so it ranks first.
@@ -155,7 +156,7 @@ fn witness_waits_for_a_lagging_voter_rather_than_return_leadership_to_its_predec
     cluster.write(1, 7);
     cluster.run_but(STALL, is_lost);
     cluster.run(2 * TIMEOUT);
-    assert!(matches!(cluster.leader(), Some(2 | 3)), "{}", cluster.describe());
+    assert_matches!(cluster.leader(), Some(2 | 3), "{}", cluster.describe());
     assert_eq!((cluster.term(2), cluster.commands(2)), (term + 2, vec![7]));
 }
 
@@ -203,7 +204,7 @@ fn leader_that_steps_down_for_a_successor_campaigns_last() {
         cluster.write(1, 8);
         cluster.run_but(STALL / 2 + 3 * TIMEOUT, is_lost);
         assert_eq!(cluster.metrics(1).counters.elections_won, 1, "{}", cluster.describe());
-        assert!(matches!(cluster.leader(), Some(2 | 3)), "{}", cluster.describe());
+        assert_matches!(cluster.leader(), Some(2 | 3), "{}", cluster.describe());
     }
 }
 

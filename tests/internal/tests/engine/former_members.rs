@@ -1,5 +1,6 @@
 //! A membership records only its latest former members. What their records catch, before and after they are forgotten.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -107,7 +108,7 @@ fn forgotten_member_learns_of_its_removal_and_does_not_return_with_its_data() {
     cluster.restart(4);
     for id in [3, 4] {
         let request = add(&mut cluster, 1, id);
-        assert!(matches!(join_error(&cluster, request), JoinError::NotEmpty { .. }));
+        assert_matches!(join_error(&cluster, request), JoinError::NotEmpty { .. });
     }
 }
 

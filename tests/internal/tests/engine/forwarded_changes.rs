@@ -1,5 +1,6 @@
 //! Membership changes that a follower forwards, or whose leader is deposed.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, RequestId};
@@ -99,8 +100,9 @@ fn follower_returns_leader_hint_if_forwarding_is_off() {
     let mut cluster = led_by_node_1(Config { forward_writes: false, ..Config::default() });
     let request = cluster.change(2, remove(3));
     let rejected = change_error(&cluster, request);
-    assert!(
-        matches!(rejected, ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1),
+    assert_matches!(
+        rejected,
+        ChangeMembershipError::NotLeader { leader: Some(hint) } if hint.id == 1,
         "{rejected}"
     );
 }
@@ -213,8 +215,5 @@ fn truncated_change_is_dropped_after_reelection_with_shorter_log() {
     cluster.run(100);
     assert!(cluster.is_leader(1));
     let reply = cluster.reply(change);
-    assert!(
-        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped))),
-        "{reply:?}"
-    );
+    assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Dropped)));
 }

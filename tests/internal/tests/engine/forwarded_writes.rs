@@ -1,5 +1,7 @@
 //! Writes that a follower forwards to the leader.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::Body;
 use openconsensus::{Commands, Condition, Config, Entry, LogId, Message, Payload, SessionId, SessionWrite};
@@ -67,7 +69,7 @@ fn leader_change_fails_forwarded_write_immediately() {
     cluster.skip(ELECTION_TIMEOUT_MS);
     cluster.step(3, Input::ForceCampaign);
     cluster.settle();
-    assert!(matches!(cluster.reply(write), Some(Reply::WriteUnanswered)), "{:?}", cluster.reply(write));
+    assert_matches!(cluster.reply(write), Some(Reply::WriteUnanswered));
 }
 
 #[test]
@@ -80,7 +82,7 @@ fn forwarded_write_times_out_if_response_is_lost() {
     cluster.run(Config::default().tuning.read_timeout_ms - 100);
     assert!(cluster.reply(write).is_none());
     cluster.run(200);
-    assert!(matches!(cluster.reply(write), Some(Reply::WriteUnanswered)), "{:?}", cluster.reply(write));
+    assert_matches!(cluster.reply(write), Some(Reply::WriteUnanswered));
 }
 
 #[test]
@@ -101,7 +103,7 @@ fn forwarded_write_ends_early_after_a_sign_of_its_loss() {
         cluster.run(timeout_ms / 2);
         assert!(cluster.reply(write).is_none(), "its response may still be in flight");
         cluster.run(timeout_ms);
-        assert!(matches!(cluster.reply(write), Some(Reply::WriteUnanswered)), "{:?}", cluster.reply(write));
+        assert_matches!(cluster.reply(write), Some(Reply::WriteUnanswered));
     }
 }
 
@@ -119,7 +121,7 @@ fn each_unanswered_session_write_waits_twice_as_long() {
         cluster.run(timeouts * timeout_ms - 10);
         assert!(cluster.reply(request).is_none());
         cluster.run(20);
-        assert!(matches!(cluster.reply(request), Some(Reply::WriteUnanswered)));
+        assert_matches!(cluster.reply(request), Some(Reply::WriteUnanswered));
     }
 }
 
@@ -132,7 +134,7 @@ fn leader_rejects_forwarded_writes_during_transfer() {
     cluster.isolate(&[3]);
     cluster.transfer(1, Some(3));
     cluster.settle();
-    assert!(matches!(cluster.reply(write), Some(Reply::NotLeader { .. })), "{:?}", cluster.reply(write));
+    assert_matches!(cluster.reply(write), Some(Reply::NotLeader { .. }));
     assert!(cluster.commands(1).is_empty());
 }
 

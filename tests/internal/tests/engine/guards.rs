@@ -1,5 +1,7 @@
 //! Guards that matter only when a slow disk, a lost message or a dead voter coincides with another event.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::Body;
 use openconsensus::{ChangeMembershipError, Config, LogId, MembershipChange, Message};
@@ -96,10 +98,7 @@ fn adding_voter_is_rejected_without_quorum() {
     let change = cluster.change(1, MembershipChange::Set { voters: [3, 4].into(), nodes: nodes(1..=4) });
     cluster.run(ELECTION_TIMEOUT_MS);
     let reply = cluster.reply(change);
-    assert!(
-        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent { .. }))),
-        "{reply:?}"
-    );
+    assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent { .. })));
 }
 
 #[test]

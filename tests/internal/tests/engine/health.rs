@@ -1,5 +1,7 @@
 //! Health reports, the ranking of successors, and a sick leader's hand-over, rule by rule. The simulator covers lasting faults at random.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::monitoring::NodeHealth;
 use openconsensus::wire::{Body, Quiesce};
@@ -140,7 +142,7 @@ fn leader_that_stalls_again_much_later_hands_over_as_soon() {
         assert_eq!(cluster.leader(), Some(2));
         stall(&mut cluster, &[2]);
         cluster.run(STALL + TIMEOUT);
-        assert!(matches!(cluster.leader(), Some(1 | 3)));
+        assert_matches!(cluster.leader(), Some(1 | 3));
         cluster.speed_up(2);
         cluster.run(8 * STALL);
     }
@@ -234,7 +236,7 @@ fn healthy_leader_rejects_a_transfer_to_a_stalled_voter() {
     let request = cluster.transfer(1, Some(3));
     let reply = cluster.reply(request);
     let expected = TransferError::TooFarBehind { target: 3, behind: 1, limit: 0 };
-    assert!(matches!(reply, Some(Reply::TransferFailed(error)) if *error == expected), "{reply:?}");
+    assert_matches!(reply, Some(Reply::TransferFailed(error)) if *error == expected);
 }
 
 #[test]
@@ -248,7 +250,7 @@ fn stalled_learner_is_not_promoted() {
     let request = cluster.change(1, MembershipChange::Promote([4].into()));
     let reply = cluster.reply(request);
     let expected = ChangeMembershipError::NotCaughtUp { id: 4, behind: 1, limit: 0 };
-    assert!(matches!(reply, Some(Reply::ChangeMembershipFailed(error)) if *error == expected), "{reply:?}");
+    assert_matches!(reply, Some(Reply::ChangeMembershipFailed(error)) if *error == expected);
     cluster.speed_up(4);
     cluster.run(TIMEOUT);
     cluster.change(1, MembershipChange::Promote([4].into()));

@@ -1,5 +1,6 @@
 //! Cluster and store identity: nodes of another cluster, and nodes that lost their disk.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
@@ -46,7 +47,7 @@ pub(super) fn initialize(
 pub(super) fn bootstrapped() -> Cluster {
     let mut cluster = with_empty_stores(1..=3);
     let request = initialize(&mut cluster, 1, 70, 1..=3);
-    assert!(matches!(cluster.reply(request), Some(Reply::Initialized)));
+    assert_matches!(cluster.reply(request), Some(Reply::Initialized));
     assert_eq!(cluster.membership(3).voters(), &BTreeSet::from([1, 2, 3]));
     cluster
 }
@@ -85,7 +86,7 @@ fn bootstrap_resumes_after_crash() {
     let request = cluster.request();
     cluster.step(1, Input::Initialize { request, cluster: ClusterId::new(70), nodes: nodes(1..=3) });
     cluster.settle();
-    assert!(matches!(cluster.reply(request), Some(Reply::Initialized)));
+    assert_matches!(cluster.reply(request), Some(Reply::Initialized));
     cluster.crash(1);
     assert_eq!(cluster.leader(), None);
     cluster.restart(1);
@@ -295,7 +296,7 @@ fn with_truncated_addition() -> (Cluster, u64) {
 fn assert_joins(cluster: &mut Cluster, leader: u64, id: u64) {
     let request = add(cluster, leader, id);
     let reply = cluster.reply(request);
-    assert!(matches!(reply, Some(Reply::MembershipChanged { .. })), "{reply:?}");
+    assert_matches!(reply, Some(Reply::MembershipChanged { .. }));
     cluster.change(leader, MembershipChange::Promote(BTreeSet::from([id])));
     cluster.settle();
     cluster.write(leader, 7);
@@ -418,7 +419,7 @@ fn removal_does_not_cancel_pending_identity_check() {
     let (removal, change) = (cluster.request(), MembershipChange::Remove(BTreeSet::from([3])));
     cluster.step(1, Input::ChangeMembership { request: removal, change, expected: None });
     cluster.run(3 * ELECTION_TIMEOUT_MS);
-    assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
+    assert_matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. }));
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
 }
 
@@ -458,10 +459,7 @@ fn addition_whose_handshake_ends_during_a_joint_change_is_rejected() {
     place_store(&mut cluster, 4, 40);
     cluster.run_but(ELECTION_TIMEOUT_MS, |letter| letter.is_append());
     let reply = cluster.reply(request);
-    assert!(
-        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::InProgress { .. }))),
-        "{reply:?}"
-    );
+    assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::InProgress { .. })));
 }
 
 /// Node 3 has heard from the founder, but lacks the entry that lists node 2. It must not look like a node of another cluster.
@@ -512,7 +510,7 @@ fn lowest_id_wins_concurrent_bootstraps() {
         request
     });
     cluster.settle();
-    assert!(matches!(cluster.reply(requests[0]), Some(Reply::Initialized)));
+    assert_matches!(cluster.reply(requests[0]), Some(Reply::Initialized));
     assert_eq!(join_error(&cluster, requests[1]), JoinError::Founding { id: 1 });
 }
 

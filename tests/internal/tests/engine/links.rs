@@ -1,5 +1,6 @@
 //! Replication over links that lose and reorder messages, and recovery once they heal.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ fn lost_timeout_now_is_repeated_under_read_load() {
         cluster.run(1);
     }
     assert!(cluster.is_leader(2), "{}", cluster.describe());
-    assert!(matches!(cluster.reply(transfer), Some(Reply::Transferred { leader: 2 })));
+    assert_matches!(cluster.reply(transfer), Some(Reply::Transferred { leader: 2 }));
 }
 
 /// During a rollout of longer timeouts, a leader that skips heartbeats according to its own timeout would make
@@ -178,7 +179,7 @@ fn dead_transfer_target_blocks_writes_for_one_election_timeout() {
     let transfer = cluster.transfer(1, Some(2));
     assert!(cluster.node(1).engine().holds_writes());
     cluster.run(Config::default().election_timeout_ms + INTERVAL_MS);
-    assert!(matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_))));
+    assert_matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_)));
     let write = cluster.write(1, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Applied);
@@ -272,7 +273,7 @@ fn forwarded_read_retries_are_coalesced() {
     assert!(sent <= 100 + 25, "{sent} requests");
     cluster.run(3 * INTERVAL_MS);
     for read in reads {
-        assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })), "{:?}", cluster.reply(read));
+        assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
     }
 }
 
@@ -292,8 +293,8 @@ fn storage_failure_fails_pending_requests() {
     let build = cluster.build_snapshot(1);
     assert!(cluster.reply(purge).is_none() && cluster.reply(build).is_none());
     cluster.step(1, Input::StorageFailed);
-    assert!(matches!(cluster.reply(purge), Some(Reply::PurgeFailed(_))), "{:?}", cluster.reply(purge));
-    assert!(matches!(cluster.reply(build), Some(Reply::SnapshotFailed(_))), "{:?}", cluster.reply(build));
+    assert_matches!(cluster.reply(purge), Some(Reply::PurgeFailed(_)));
+    assert_matches!(cluster.reply(build), Some(Reply::SnapshotFailed(_)));
     let mut cluster = led_by_node_1(3, Config::default());
     cluster.cut(1, 3);
     cluster.write(1, 7);
@@ -305,7 +306,7 @@ fn storage_failure_fails_pending_requests() {
     cluster.step(3, Input::InstallSnapshot { request: install, snapshot });
     assert!(cluster.reply(install).is_none());
     cluster.step(3, Input::StorageFailed);
-    assert!(matches!(cluster.reply(install), Some(Reply::InstallFinished(_))));
+    assert_matches!(cluster.reply(install), Some(Reply::InstallFinished(_)));
     let mut cluster = Cluster::empty(Config::default());
     cluster.add_fresh(1);
     cluster.slow_disk(1);
@@ -313,5 +314,5 @@ fn storage_failure_fails_pending_requests() {
     cluster
         .step(1, Input::Initialize { cluster: openconsensus::ClusterId::NONE, request, nodes: nodes([1]) });
     cluster.step(1, Input::StorageFailed);
-    assert!(matches!(cluster.reply(request), Some(Reply::InitializeFailed(_))));
+    assert_matches!(cluster.reply(request), Some(Reply::InitializeFailed(_)));
 }

@@ -1,5 +1,7 @@
 //! Client interaction: Raft paper section 8; thesis 6.2 to 6.4.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::wire::{Body, Recipient};
 use openconsensus::{ClusterId, Config, InstallSnapshot, LogId, Message, RoleName, Tuning};
@@ -14,10 +16,10 @@ use super::known_bugs::common::{is_read_failed, read_index};
 fn section_8_follower_returns_leader_hint() {
     let mut cluster = Cluster::with_config(3, Config { forward_writes: false, ..Config::default() });
     let request = cluster.write(2, 1);
-    assert!(matches!(cluster.reply(request), Some(Reply::NotLeader { leader: None })));
+    assert_matches!(cluster.reply(request), Some(Reply::NotLeader { leader: None }));
     cluster.elect(1);
     let request = cluster.write(2, 1);
-    assert!(matches!(cluster.reply(request), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 1));
+    assert_matches!(cluster.reply(request), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 1);
     assert_eq!(cluster.outcome(request), Outcome::NotLeader);
     assert_eq!(cluster.metrics(2).last, cluster.metrics(1).last, "nothing was appended");
 }
@@ -265,17 +267,17 @@ fn storage_failure_fails_every_request() {
     let read = cluster.read(1);
     assert!(is_read_failed(&cluster, read));
     let transfer = cluster.transfer(1, Some(2));
-    assert!(matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_))));
+    assert_matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_)));
     assert_eq!(cluster.role(1), RoleName::Follower);
     assert_eq!(cluster.metrics(1).applied, LogId::new(2, 2));
 
     let initialize = cluster.request();
     let bootstrap = Input::Initialize { cluster: ClusterId::new(7), request: initialize, nodes: nodes([1]) };
     cluster.step(1, bootstrap);
-    assert!(matches!(cluster.reply(initialize), Some(Reply::InitializeFailed(_))));
+    assert_matches!(cluster.reply(initialize), Some(Reply::InitializeFailed(_)));
     let (build, purge) = (cluster.build_snapshot(1), cluster.purge_log(1, 2));
-    assert!(matches!(cluster.reply(build), Some(Reply::SnapshotFailed(_))));
-    assert!(matches!(cluster.reply(purge), Some(Reply::PurgeFailed(_))));
+    assert_matches!(cluster.reply(build), Some(Reply::SnapshotFailed(_)));
+    assert_matches!(cluster.reply(purge), Some(Reply::PurgeFailed(_)));
     let install = cluster.request();
     let meta = cluster.node(2).machine.meta();
     let snapshot = InstallSnapshot {
@@ -286,5 +288,5 @@ fn storage_failure_fails_every_request() {
         part: Default::default(),
     };
     cluster.step(1, Input::InstallSnapshot { request: install, snapshot });
-    assert!(matches!(cluster.reply(install), Some(Reply::InstallFinished(_))));
+    assert_matches!(cluster.reply(install), Some(Reply::InstallFinished(_)));
 }

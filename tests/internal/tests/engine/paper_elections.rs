@@ -1,5 +1,6 @@
 //! Leader election: Raft paper 5.1, 5.2 and 5.4.1; thesis 4.2.3, 6.2 and 9.6.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -364,7 +365,7 @@ fn fresh_node_campaigns_only_after_bootstrap() {
     let request = cluster.request();
     cluster
         .step(1, Input::Initialize { cluster: openconsensus::ClusterId::NONE, request, nodes: nodes([1]) });
-    assert!(matches!(cluster.reply(request), Some(Reply::Initialized)));
+    assert_matches!(cluster.reply(request), Some(Reply::Initialized));
     cluster.run(2 * ELECTION_TIMEOUT_MS);
     assert!(cluster.is_leader(1));
     assert_eq!(cluster.committed(1), 2);
@@ -395,7 +396,7 @@ fn section_6_4_1_forget_leader_is_rejected_with_leases() {
     let request = cluster.request();
     cluster.step(follower, Input::ForgetLeader { request });
     let reply = cluster.reply(request);
-    assert!(matches!(reply, Some(Reply::ForgetLeaderFailed(ForgetLeaderError::Leases))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::ForgetLeaderFailed(ForgetLeaderError::Leases)));
     assert_eq!(cluster.metrics(follower).leader, Some(leader));
 }
 

@@ -1,6 +1,7 @@
 //! Leases (thesis 6.4.1). With each heartbeat response, a voter promises not to elect another node for an election
 //! timeout. The leader holds a lease while it has the promises of a quorum.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, RequestId};
@@ -245,7 +246,7 @@ fn voter_without_leases_promises_nothing() {
     assert_eq!(heartbeats.len(), 2);
     heartbeats.into_iter().for_each(|msg| cluster.deliver(msg));
     for msg in cluster.intercept(Letter::is_heartbeat_response) {
-        assert!(matches!(msg.body(), Some(Body::HeartbeatResponse { promise_ms: 0, .. })), "{msg:?}");
+        assert_matches!(msg.body(), Some(Body::HeartbeatResponse { promise_ms: 0, .. }), "{msg:?}");
     }
     assert_eq!(term, cluster.term(1));
     // A leader with leases uses the duration in the response, not its own configuration.
@@ -356,7 +357,7 @@ fn lease_uses_effective_membership() {
     let promoted = cluster.change(1, MembershipChange::Promote(BTreeSet::from([4])));
     assert!(lease(&cluster, 1).is_some(), "the promise that node 4 made as a learner counts");
     cluster.settle();
-    assert!(matches!(cluster.reply(promoted), Some(Reply::MembershipChanged { .. })));
+    assert_matches!(cluster.reply(promoted), Some(Reply::MembershipChanged { .. }));
     // Remove nodes 3 and 4, so that the quorum needs both 1 and 2.
     for id in [3, 4] {
         cluster.change(1, MembershipChange::Remove(BTreeSet::from([id])));
@@ -446,7 +447,7 @@ fn lease_stays_revoked_after_timeout_now() {
     let sent = cluster.intercept(|msg| matches!(msg.body(), Some(Body::TimeoutNow)));
     assert_eq!(sent.len(), 1);
     cluster.run_but(600, |msg| matches!(msg.body(), Some(Body::TimeoutNow)));
-    assert!(matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_))));
+    assert_matches!(cluster.reply(transfer), Some(Reply::TransferFailed(_)));
     assert!(cluster.is_leader(1));
     assert_eq!(lease(&cluster, 1), None);
     cluster.isolate(&[1]);

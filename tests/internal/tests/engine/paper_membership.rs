@@ -1,5 +1,6 @@
 //! Membership changes: Raft paper section 6; thesis 4.1 to 4.3. Leadership transfer: thesis 3.10.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
@@ -113,10 +114,10 @@ fn inherited_change_counts_as_pending() {
     cluster.settle_but(Letter::is_append);
     assert!(cluster.is_leader(2));
     let request = cluster.change(2, MembershipChange::Remove(ids([3])));
-    assert!(matches!(
+    assert_matches!(
         change_error(&cluster, request),
         ChangeMembershipError::NotReady | ChangeMembershipError::InProgress { .. }
-    ));
+    );
     assert_eq!(cluster.node(2).view.entries().len(), 4, "nothing was appended");
 }
 
@@ -283,8 +284,9 @@ fn cluster_is_initialized_once() {
             other => panic!("not rejected: {other:?}"),
         }
     };
-    assert!(
-        matches!(try_to(1, &[1]), InitializeError::AlreadyInitialized { last } if last == LogId::new(1, 1))
+    assert_matches!(
+        try_to(1, &[1]),
+        InitializeError::AlreadyInitialized { last } if last == LogId::new(1, 1)
     );
     assert_eq!(try_to(8, &[]), InitializeError::Empty);
     assert_eq!(try_to(8, &[1, 2]), InitializeError::NotAMember { id: 8 });

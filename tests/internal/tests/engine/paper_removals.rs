@@ -1,6 +1,7 @@
 //! Removed nodes: how they learn of their removal, which notifications they trust, and how a removed leader transfers
 //! leadership.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
@@ -51,7 +52,7 @@ fn node_reports_membership_status() {
     // that.
     cluster.crash(4);
     cluster.restart(4);
-    assert!(matches!(standing(&cluster, 4), Standing::Removed | Standing::Outsider));
+    assert_matches!(standing(&cluster, 4), Standing::Removed | Standing::Outsider);
 }
 
 /// A node that missed its removal requests votes, receives `Removed`, and stops campaigning, with or without pre-vote.
@@ -223,7 +224,7 @@ fn departing_leader_is_replaced_within_a_heartbeat() {
                 let heartbeat = Config::default().heartbeat_interval_ms();
                 assert!(waited <= lost * heartbeat, "{waited} ms with {lost} losses");
                 assert!(waited < Config::default().election_timeout_ms);
-                assert!(matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. })));
+                assert_matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }));
                 let leader = cluster.leader().expect("no leader");
                 let write = cluster.write(leader, 7);
                 cluster.settle();

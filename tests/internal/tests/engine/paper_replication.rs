@@ -1,5 +1,7 @@
 //! Log replication: Raft paper 5.3 and 5.5; thesis 3.5.
 
+use std::assert_matches;
+
 use openconsensus::engine::Input;
 use openconsensus::monitoring::ProgressName;
 use openconsensus::wire::{AppendResult, Body};
@@ -102,7 +104,7 @@ fn section_5_3_follower_rejects_append_with_mismatched_prev() {
     assert_eq!(gap, AppendResult::Conflict { rejected: 3, hint: LogId::new(1, 1) });
     // A term mismatch.
     let other = append_response(&mut cluster, 3, 1, append(3, 3, &[1, 2, 2, 3], 1));
-    assert!(matches!(other, AppendResult::Conflict { rejected: 3, .. }));
+    assert_matches!(other, AppendResult::Conflict { rejected: 3, .. });
     assert_eq!(
         (cluster.terms(2), cluster.terms(3)),
         (vec![1], vec![1, 1, 1, 1]),

@@ -1,5 +1,6 @@
 //! Log compaction: Raft paper section 7; thesis chapter 5.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, SnapshotId};
@@ -67,7 +68,7 @@ fn section_7_each_server_snapshots_and_purges_independently() {
     let mut cluster = with_commands(20, &[]);
     let last = cluster.metrics(2).last;
     let request = cluster.build_snapshot(2);
-    assert!(matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(built)) if built.last == last));
+    assert_matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(built)) if built.last == last);
     assert_eq!((cluster.metrics(2).snapshot, cluster.metrics(2).purged), (last, last));
     assert_eq!(cluster.metrics(1).snapshot, LogId::ZERO, "other nodes are unaffected");
     assert_eq!(cluster.node(2).disk.terms(), [0_u64; 0]);
@@ -133,7 +134,7 @@ fn section_7_append_is_checked_against_snapshot() {
         }
     };
     assert_eq!(ask(last), AppendResult::Matched { matched: last.index });
-    assert!(matches!(ask(LogId::new(last.term, last.index + 1)), AppendResult::Conflict { .. }));
+    assert_matches!(ask(LogId::new(last.term, last.index + 1)), AppendResult::Conflict { .. });
 }
 
 /// Section 7: the index and term of the last purged entry survive a restart.
@@ -424,7 +425,7 @@ fn snapshot_that_demotes_receiver_is_installed() {
     cluster.isolate(&[3]);
     let request = cluster.change(1, MembershipChange::Demote(BTreeSet::from([3])));
     cluster.settle();
-    assert!(matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. })));
+    assert_matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }));
     cluster.write(1, 7);
     cluster.settle();
     cluster.build_snapshot(1);
@@ -481,12 +482,12 @@ fn every_snapshot_request_gets_a_reply() {
     let mut cluster = Cluster::with_config(3, purging());
     cluster.add_fresh(4);
     let request = cluster.build_snapshot(4);
-    assert!(matches!(cluster.reply(request), Some(Reply::SnapshotFailed(SnapshotError::Empty))));
+    assert_matches!(cluster.reply(request), Some(Reply::SnapshotFailed(SnapshotError::Empty)));
     cluster.node_mut(1).is_building_slow = true;
     let (first, second) = (cluster.build_snapshot(1), cluster.build_snapshot(1));
     assert_eq!(cluster.node(1).to_build.len(), 1);
     cluster.speed_up(1);
     for request in [first, second] {
-        assert!(matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(_))));
+        assert_matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(_)));
     }
 }

@@ -1,5 +1,7 @@
 //! Leadership transfers requested on any node, and their replies when messages are lost, delayed or duplicated.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::wire::{Body, TransferStatus};
 use openconsensus::{Config, Message, RoleName, TransferError, Tuning};
@@ -109,11 +111,9 @@ fn duplicate_request_starts_no_second_transfer() {
     for msg in copies.iter().cycle().take(3) {
         cluster.deliver(msg.clone());
         let responses = cluster.intercept(is_response);
-        assert!(
-            matches!(
-                responses.last().and_then(Letter::body),
-                Some(Body::TransferResponse { answer: TransferStatus::Refused(_), .. })
-            ),
+        assert_matches!(
+            responses.last().and_then(Letter::body),
+            Some(Body::TransferResponse { answer: TransferStatus::Refused(_), .. }),
             "{responses:?}"
         );
     }
@@ -143,7 +143,7 @@ fn mismatched_response_is_ignored() {
     assert!(cluster.reply(request).is_none());
     requests.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.settle();
-    assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 3 })));
+    assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 3 }));
 }
 
 /// `TimeoutNowDeclined` counts only from the target of a pending transfer.
@@ -192,7 +192,7 @@ fn stalled_target_declines_immediately() {
     cluster.speed_up(2);
     let request = cluster.transfer(1, Some(2));
     cluster.settle();
-    assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 })));
+    assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 }));
 }
 
 /// The driver holds writes until the new leader is known, so that clients get an accurate hint. A write that is stepped
@@ -212,16 +212,12 @@ fn writes_are_held_until_new_leader_is_known() {
     assert!(holds(&cluster), "the target is about to lead");
     assert_eq!((cluster.metrics(1).leader, cluster.metrics(1).transfer_to), (None, None));
     let write = cluster.write(1, 7);
-    assert!(
-        matches!(cluster.reply(write), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 2),
-        "{:?}",
-        cluster.reply(write)
-    );
+    assert_matches!(cluster.reply(write), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 2);
     cluster.settle();
     assert!(!holds(&cluster));
     assert_eq!(cluster.metrics(1).counters.transfers_succeeded, 1);
     let write = cluster.write(1, 8);
-    assert!(matches!(cluster.reply(write), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 2));
+    assert_matches!(cluster.reply(write), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 2);
 }
 
 /// Writes are released even if no new leader is ever heard from.
@@ -256,11 +252,7 @@ fn default_target_is_most_up_to_date_active_voter() {
     assert!(cluster.metrics(1).peers[&2].matched < cluster.metrics(1).peers[&4].matched);
     let request = cluster.transfer(1, None);
     cluster.settle();
-    assert!(
-        matches!(cluster.reply(request), Some(Reply::Transferred { leader: 4 })),
-        "{}",
-        cluster.describe()
-    );
+    assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 4 }), "{}", cluster.describe());
 }
 
 /// A follower that shuts down must not transfer another node's leadership.
@@ -270,7 +262,7 @@ fn follower_rejects_hand_over() {
     cluster.elect(1);
     let request = cluster.request();
     cluster.step(2, Input::HandOver { request });
-    assert!(matches!(error(&cluster, request), TransferError::NotLeader { .. }));
+    assert_matches!(error(&cluster, request), TransferError::NotLeader { .. });
     cluster.run(ELECTION_TIMEOUT_MS);
     assert_eq!((cluster.leader(), transfers_started(&cluster, 1)), (Some(1), 0));
 }

@@ -1,5 +1,7 @@
 //! Who leads beside witnesses, zones and full disks, and what a leader serves while it cannot commit.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::wire::Body;
 use openconsensus::{
@@ -172,10 +174,7 @@ fn calls_end_while_nothing_commits() {
     cluster.run(4 * TIMEOUT);
     assert!(!cluster.node(1).engine().holds_writes() && cluster.node(1).engine().is_commit_blocked());
     let reply = cluster.reply(change);
-    assert!(
-        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. }))),
-        "{reply:?}"
-    );
+    assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. })));
 }
 
 #[test]
@@ -188,10 +187,7 @@ fn change_ends_although_its_leader_is_reelected_while_nothing_commits() {
     assert!(cluster.reply(change).is_none());
     cluster.run(3 * TIMEOUT);
     let reply = cluster.reply(change);
-    assert!(
-        matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. }))),
-        "{reply:?}"
-    );
+    assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::Unknown { .. })));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Election priority, rule by rule. The simulator covers unhealthy voters and random faults.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::monitoring::PriorityWait;
 use openconsensus::wire::Body;
@@ -58,7 +60,7 @@ fn takes_over_after(cluster: &mut Cluster, id: u64, ms: u64) {
 fn transfer(cluster: &mut Cluster, from: u64, to: u64) {
     let request = cluster.transfer(from, Some(to));
     cluster.settle();
-    assert!(matches!(cluster.reply(request), Some(Reply::Transferred { .. })));
+    assert_matches!(cluster.reply(request), Some(Reply::Transferred { .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Preferences and timeouts delay a connected quorum, but do not stop it. The model checker covers this in every state.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::Body;
 use openconsensus::{Config, HealthFault, MembershipChange, TransferError, Tuning};
@@ -89,7 +91,7 @@ fn paused_voter_does_not_repeat_a_transfer_whose_votes_are_lost() {
     cluster.heal();
     cluster.time_out(2);
     cluster.run(20 * TIMEOUT);
-    assert!(matches!(cluster.leader(), Some(1 | 3)));
+    assert_matches!(cluster.leader(), Some(1 | 3));
     assert_eq!(cluster.metrics(2).counters.elections_started, 1);
 }
 
@@ -219,7 +221,7 @@ fn new_learner_is_not_promoted_while_its_backlog_is_in_flight() {
     cluster.run_but(TIMEOUT / 2, |letter| letter.to == 4 && letter.is_append());
     assert!(cluster.metrics(4).last.index + 1000 < cluster.committed(1), "{}", cluster.describe());
     let promotion = cluster.change(1, MembershipChange::Promote([4].into()));
-    assert!(matches!(cluster.reply(promotion), Some(Reply::ChangeMembershipFailed(_))));
+    assert_matches!(cluster.reply(promotion), Some(Reply::ChangeMembershipFailed(_)));
 }
 
 #[test]
@@ -248,6 +250,6 @@ fn transfer_to_a_voter_that_lacks_few_but_large_entries_is_rejected() {
     let request = cluster.transfer(1, Some(3));
     let (reply, expected) =
         (cluster.reply(request), TransferError::TooFarBehind { target: 3, behind: 400, limit: 1000 });
-    assert!(matches!(reply, Some(Reply::TransferFailed(error)) if *error == expected), "{reply:?}");
+    assert_matches!(reply, Some(Reply::TransferFailed(error)) if *error == expected);
     assert!(!cluster.node(1).engine().holds_writes());
 }

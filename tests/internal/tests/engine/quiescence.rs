@@ -1,5 +1,6 @@
 //! Quiescence: an idle group stops its heartbeats and relies on those between hosts, without losing liveness.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use openconsensus::engine::{Input, Reply, RequestId};
@@ -333,7 +334,7 @@ fn leader_quiesced_by_late_responses_confirms_reads() {
     assert!(cluster.node(1).engine().is_resting());
     let read = cluster.read(1);
     cluster.settle();
-    assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })));
+    assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
 }
 
 #[test]
@@ -356,13 +357,10 @@ fn membership_change_detects_voter_that_failed_while_quiesced() {
         cluster.run(10 * ELECTION_TIMEOUT_MS);
         let change = cluster.change(requester, MembershipChange::Remove([2].into()));
         let rejection = reply(&mut cluster, change);
-        assert!(
-            matches!(rejection, Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent { .. })),
-            "{rejection:?}"
-        );
+        assert_matches!(rejection, Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent { .. }));
         assert!(!cluster.metrics(1).peers[&3].active);
         let change = cluster.change(requester, MembershipChange::Remove([3].into()));
-        assert!(matches!(reply(&mut cluster, change), Reply::MembershipChanged { .. }));
+        assert_matches!(reply(&mut cluster, change), Reply::MembershipChanged { .. });
     }
 }
 
@@ -521,7 +519,7 @@ fn read_overlapping_write_wakes_no_node() {
     cluster.write(1, 7);
     cluster.settle_but(|msg| msg.to == 3);
     let read = cluster.read(1);
-    assert!(matches!(reply(&mut cluster, read), Reply::ReadReady { .. }));
+    assert_matches!(reply(&mut cluster, read), Reply::ReadReady { .. });
     cluster.run(10 * ELECTION_TIMEOUT_MS);
     assert_eq!((epochs(&cluster), cluster.commands(3)), (before, vec![7]));
 }

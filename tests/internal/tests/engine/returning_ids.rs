@@ -1,5 +1,6 @@
 //! A removed id returns with an empty store, while peers and messages in flight may still mean its former member.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
@@ -14,7 +15,7 @@ pub(super) const NEW_STORE: u64 = 30;
 pub(super) fn remove(cluster: &mut Cluster, id: u64, wait_ms: u64) {
     let removal = cluster.change(1, MembershipChange::Remove(BTreeSet::from([id])));
     cluster.run(wait_ms);
-    assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
+    assert_matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. }));
 }
 
 fn remove_and_wipe(cluster: &mut Cluster, id: u64) {

@@ -2,6 +2,8 @@
 
 mod held_log;
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply, SnapshotId};
 use openconsensus::{
     Config, Index, LogId, MembershipChange, PurgeError, SnapshotError, SnapshotPolicy, Tuning,
@@ -157,7 +159,7 @@ fn unchanged_state_reuses_snapshot() {
     cluster.run(4 * ELECTION_TIMEOUT_MS);
     assert_eq!(cluster.metrics(3).counters.snapshots_installed, 1);
     let request = cluster.build_snapshot(3);
-    assert!(matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(_))));
+    assert_matches!(cluster.reply(request), Some(Reply::SnapshotBuilt(_)));
     assert_eq!(built(&cluster, 3), 0);
 }
 
@@ -300,7 +302,7 @@ fn purge_replies_once_durable() {
     assert!(cluster.reply(request).is_none());
     assert_eq!(cluster.node(2).disk.purged, LogId::ZERO);
     cluster.complete_write(2);
-    assert!(matches!(cluster.reply(request), Some(Reply::LogPurged { upto }) if upto.index == 4));
+    assert_matches!(cluster.reply(request), Some(Reply::LogPurged { upto }) if upto.index == 4);
     assert_eq!(cluster.node(2).disk.purged.index, 4);
     // A crash before the write completes sends no reply and loses nothing.
     let request = cluster.purge_log(2, 5);
@@ -330,7 +332,7 @@ fn purge_is_rejected_beyond_snapshot_or_during_install() {
     cluster.run_until(1000, "a snapshot to arrive", |cluster| cluster.node(3).installing.is_some());
     assert_eq!(purge(&mut cluster, 3, 1), Err(PurgeError::Installing));
     let request = cluster.build_snapshot(3);
-    assert!(matches!(cluster.reply(request), Some(Reply::SnapshotFailed(SnapshotError::Installing))));
+    assert_matches!(cluster.reply(request), Some(Reply::SnapshotFailed(SnapshotError::Installing)));
 }
 
 /// Neither manual nor automatic purges may rely on a corrupt snapshot. With an in-memory state machine, a crash before

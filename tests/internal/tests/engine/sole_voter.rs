@@ -1,5 +1,7 @@
 //! A sole voter's start without the start wait: it leads at once, unless it may owe a lease promise.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{ClusterId, Config, MembershipChange, Message};
@@ -30,7 +32,7 @@ fn restart(cluster: &mut Cluster, id: u64) {
 fn assert_serves_at_once(cluster: &mut Cluster, id: u64) {
     cluster.run(0);
     let read = cluster.read_by_lease(id);
-    assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })), "{}", cluster.describe());
+    assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }), "{}", cluster.describe());
 }
 
 #[test]
@@ -107,7 +109,7 @@ fn sole_voter_keeps_its_promise_to_the_leader_that_has_removed_itself() {
         cluster.step(2, Input::Campaign);
         cluster.run(PROMISE_MS / 2);
         let read = cluster.read_by_lease(1);
-        assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })));
+        assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
         cluster.run(PROMISE_MS / 2 - 1);
         assert!(!cluster.is_leader(2));
         cluster.run(1);

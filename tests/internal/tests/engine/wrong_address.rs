@@ -1,5 +1,6 @@
 //! Two clusters with the same node ids try to add one spare node, because an operator has given one of them a wrong address.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
@@ -271,10 +272,10 @@ fn handshake_is_repeated_at_once_by_the_same_cluster() {
     let mut all = Neighbours::new();
     let request = all.change(X, MembershipChange::AddLearners(nodes([SPARE, 5])));
     all.run(3 * ELECTION_TIMEOUT_MS);
-    assert!(matches!(join_error(&all.clusters[X], request), JoinError::Silent { .. }));
+    assert_matches!(join_error(&all.clusters[X], request), JoinError::Silent { .. });
     let request = all.add(X);
     all.run(0);
-    assert!(matches!(all.clusters[X].reply(request), Some(Reply::MembershipChanged { .. })));
+    assert_matches!(all.clusters[X].reply(request), Some(Reply::MembershipChanged { .. }));
 }
 
 /// The log of the spare has only the first memberships of X. If those are of an earlier term, they might precede a recovery.

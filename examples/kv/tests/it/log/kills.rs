@@ -2,6 +2,7 @@
 
 #![cfg(target_os = "linux")]
 
+use std::assert_matches;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -36,7 +37,7 @@ impl Killer {
             child.kill().unwrap();
         }
         let status = child.wait().unwrap();
-        assert!(matches!(status.code(), None | Some(0)), "{args:?}, step {step}: {status}");
+        assert_matches!(status.code(), None | Some(0), "{args:?}, step {step}: {status}");
         let is_killed = !is_ready && status.signal().is_some();
         assert!(is_killed || 10 < step, "the shim saw only {step} steps");
         is_killed

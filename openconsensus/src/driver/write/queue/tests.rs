@@ -1,5 +1,6 @@
 //! Tests of the write queue and its response handles, and helpers for other tests that need responders.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -209,7 +210,7 @@ fn try_write_is_rejected_when_full_or_held() {
     for mut responder in queue.take_try_writes(true).unwrap().0 {
         responder.fail(&WriteError::Transferring);
     }
-    assert!(matches!(poll_batch(&mut try_write), Some(Err(WriteError::Transferring))));
+    assert_matches!(poll_batch(&mut try_write), Some(Err(WriteError::Transferring)));
     echo(take(&queue, 100));
     assert_eq!(poll_each(std::slice::from_mut(&mut write)), [Some(Ok(0))]);
     // An idle queue accepts a try-write of any size.

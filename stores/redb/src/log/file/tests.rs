@@ -1,5 +1,6 @@
 //! Tests that corrupt the log's tables and pages directly.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use openconsensus::{Entry, Payload};
@@ -121,7 +122,7 @@ fn distinguishes_corrupt_from_unsupported_entries() {
     // With a valid checksum, an unknown kind or command is the work of a newer program.
     for payload in [&[9][..], &[1, 77], &[0, 1]] {
         let error = sealed(&[&2_u128.to_le_bytes(), payload].concat()).err().unwrap();
-        assert!(matches!(error, OpenError::UnsupportedFormat { .. }), "{error}");
+        assert_matches!(error, OpenError::UnsupportedFormat { .. }, "{error}");
         assert!(error.to_string().contains("cannot decode entry 5"), "{error}");
     }
 }
@@ -170,7 +171,7 @@ fn newer_format_error_names_both_versions() {
 fn store_of_another_kind_is_foreign() {
     let result =
         reopen_after(|transaction| database::put_format(transaction, "openconsensus state", 1).unwrap());
-    assert!(matches!(result.map(|log| log.state()), Err(OpenError::Foreign { .. })));
+    assert_matches!(result.map(|log| log.state()), Err(OpenError::Foreign { .. }));
 }
 
 #[test]

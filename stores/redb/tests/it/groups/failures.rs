@@ -1,5 +1,6 @@
 //! A failed batch stops its own group. A failed disk stops all groups, and serves no wrong data.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -148,7 +149,7 @@ fn corrupt_page_reaches_no_reader_snapshot_or_write() {
         assert_corrupt(&reader(&groups, 2).get("name").unwrap_err());
         let killed = copy_of(dir.path());
         let before = files_of(killed.path());
-        assert!(matches!(open(&killed), Err(OpenError::Damaged { .. })));
+        assert_matches!(open(&killed), Err(OpenError::Damaged { .. }));
         assert!(files_of(killed.path()) == before);
     }
 }

@@ -1,5 +1,6 @@
 //! `RedbGroups` under a running `Host`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,7 @@ async fn hosts_transfer_snapshots_and_survive_a_kill() {
     assert!(comparison.is_consistent() && comparison.digests.len() == 2, "{comparison}");
     second.remove(7, 2).await.unwrap();
     assert!(groups.reader(7).is_none() && !groups.invited(7, 2));
-    assert!(matches!(second.open(7, 2).await, Err(openconsensus::OpenError::Removed { id: 2 })));
+    assert_matches!(second.open(7, 2).await, Err(openconsensus::OpenError::Removed { id: 2 }));
     assert!(groups.reader(7).is_none());
 
     let killed = copy_of(dirs[0].path());

@@ -2,6 +2,7 @@
 //!
 //! A loaded machine can hold up any call. So none is given a short timeout, and only the tests cause elections.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +71,7 @@ fn check_clients(caller: Caller, raft: &Raft<Kv>) {
         assert!(read.is_ok() && written.is_ok(), "{read:?}, {written:?}");
     }
     let waited = caller.run(raft.wait(Duration::from_millis(5)).applied(u64::MAX));
-    assert!(matches!(waited, Err(WaitError::TimedOut { .. })), "{waited:?}");
+    assert_matches!(waited, Err(WaitError::TimedOut { .. }));
     caller.run(raft.schema_version()).unwrap();
     caller.run(raft.member_schemas()).unwrap();
 }
@@ -188,7 +189,7 @@ fn calls_on_an_own_runtime_work_from_a_plain_thread_and_end_when_it_shuts_down()
     for _ in 0..3 {
         assert!(pending.as_mut().now_or_never().is_none());
         let waited = block_on(raft.wait(Duration::from_millis(5)).leader());
-        assert!(matches!(waited, Err(WaitError::TimedOut { .. })), "{waited:?}");
+        assert_matches!(waited, Err(WaitError::TimedOut { .. }));
     }
     drop(runtime);
     let stopped = (Err(WriteError::Fatal(Fatal::Stopped)), Err(WaitError::Fatal(Fatal::Stopped)));

@@ -1,5 +1,7 @@
 //! What a node learns when it is invited, and what it reports when its peers are removed or deleted.
 
+use std::assert_matches;
+
 use openconsensus::{APPLICATION_DATA_BYTES_MAX, HealthFault, Standing};
 
 use super::*;
@@ -56,7 +58,7 @@ async fn data_over_the_limit_creates_no_node() {
     let (hosts, data) = (Hosts::start().await, vec![7; APPLICATION_DATA_BYTES_MAX + 1]);
     let host = &hosts.hosts[&1];
     let opened = host.open_with_data(GROUP, 1, &data).await;
-    assert!(matches!(opened, Err(OpenError::DataTooLong { bytes: 257, limit: 256, .. })));
+    assert_matches!(opened, Err(OpenError::DataTooLong { bytes: 257, limit: 256, .. }));
     let deployment = openconsensus::DeploymentId::NONE;
     let mut invitation =
         Message::new(1, Body::IdentityRequest { request_id: 1, deployment, application_data: data });

@@ -1,5 +1,6 @@
 //! Late calls, lost calls and slow connects cost about their own length.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -71,7 +72,7 @@ fn a_stall_leaves_no_plain_write_waiting() {
             let write = async |number: u64| {
                 wire.world.let_pass(ms(10 * number)).await;
                 let result = cluster.nodes[1].0.write(put(10)).await;
-                assert!(matches!(result, Ok(_) | Err(WriteError::Unknown { .. })), "{result:?}");
+                assert_matches!(result, Ok(_) | Err(WriteError::Unknown { .. }));
             };
             join_all((0..10).map(write)).await;
             assert!(wire.world.elapsed() - began < 3 * ELECTION_TIMEOUT, "{:?}", wire.api);

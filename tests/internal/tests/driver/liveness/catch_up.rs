@@ -1,5 +1,6 @@
 //! A node that has the log, but has yet to apply it, is neither promoted nor made leader, and has no fault.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ fn learner_is_promoted_only_once_it_has_applied_the_log() {
         leader.add_learner(4, 0, None).await.unwrap();
         fleet.world.let_pass(ms(100)).await;
         let error = leader.promote([4]).await.unwrap_err();
-        assert!(matches!(error, ChangeMembershipError::NotCaughtUp { id: 4, limit: 0, .. }), "{error}");
+        assert_matches!(error, ChangeMembershipError::NotCaughtUp { id: 4, limit: 0, .. }, "{error}");
         // The leader has not got the report of that yet.
         fleet.until(2 * REPLAY, ms(1), "node 4 to apply", &|| applied(fleet, 4) == HISTORY).await;
         leader.promote([4]).await.unwrap();
@@ -116,7 +117,7 @@ fn learner_that_hangs_in_its_catch_up_is_not_promoted_for_a_voter_that_is_down()
         leader.add_learner(4, 0, None).await.unwrap();
         fleet.world.let_pass(REPLAY).await;
         let error = leader.promote([4]).await.unwrap_err();
-        assert!(matches!(error, ChangeMembershipError::NotCaughtUp { id: 4, limit: 0, .. }), "{error}");
+        assert_matches!(error, ChangeMembershipError::NotCaughtUp { id: 4, limit: 0, .. }, "{error}");
     });
 }
 
@@ -193,7 +194,7 @@ fn transfer_to_a_returning_voter_is_rejected_until_it_has_applied_the_log() {
     with_defaults(async |fleet| {
         let leader = with_returning_voter(fleet).await;
         let error = leader.transfer_leadership(Some(3)).await.unwrap_err();
-        assert!(matches!(error, TransferError::TooFarBehind { target: 3, limit: 0, .. }), "{error}");
+        assert_matches!(error, TransferError::TooFarBehind { target: 3, limit: 0, .. }, "{error}");
         assert_eq!(leader.metrics().latest().counters.transfers_begun, 0);
         fleet.until(2 * REPLAY, ms(1), "node 3 to apply", &|| applied(fleet, 3) == HISTORY).await;
         assert_eq!(leader.transfer_leadership(Some(3)).await, Ok(3));

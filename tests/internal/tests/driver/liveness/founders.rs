@@ -1,5 +1,7 @@
 //! A cluster that has grown from one node stays one, whatever happens to that node's disk.
 
+use std::assert_matches;
+
 use futures::StreamExt;
 use openconsensus::{
     HealthFault, InitializeError, JoinError, MembershipChange, Raft, RepairError, restore_cluster,
@@ -67,7 +69,7 @@ fn wiped_founder_founds_no_second_cluster() {
         // A host may open the group long after its start.
         fleet.world.let_pass(ms([0, 10_000][random.usize(..2)])).await;
         let result = fleet.open(GROUP, 1).await.initialize([(1, 0)].into()).await;
-        assert!(matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. }))), "{result:?}");
+        assert_matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. })));
     });
 }
 
@@ -109,7 +111,7 @@ fn wiped_founder_outwaits_the_silence_of_a_former_leader() {
             fleet.soon("the leader to step down", || fleet.leader(group).is_none()).await;
             fleet.restart(1).await;
             let result = fleet.open(group, 1).await.initialize([(1, 0)].into()).await;
-            assert!(matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. }))), "{result:?}");
+            assert_matches!(result, Err(InitializeError::Join(JoinError::NotEmpty { .. })));
         }
     });
 }
@@ -151,7 +153,7 @@ fn calls_wait_for_the_start_wait_even_beyond_their_timeouts() {
         let founder = fleet.open(GROUP, 1).await;
         fleet.cancel_after(ms(100), "the bootstrap", founder.initialize([(1, 0)].into())).await;
         let repeated = founder.initialize([(1, 0)].into()).await;
-        assert!(matches!(repeated, Err(InitializeError::AlreadyInitialized { .. })), "{repeated:?}");
+        assert_matches!(repeated, Err(InitializeError::AlreadyInitialized { .. }));
         founder.write(1).await.unwrap();
         fleet.open(GROUP, 2).await;
         fleet.restart(1).await;

@@ -1,5 +1,6 @@
 //! Opening, removing and shutting down when stores misbehave.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -130,7 +131,7 @@ fn open_fails_once_the_runtime_has_stopped() {
     on_hosts(async |fleet| {
         let host = fleet.host(1);
         fleet.kill(1);
-        assert!(matches!(fleet.within(TIMEOUT, "open", host.open(1, 1)).await, Err(OpenError::Stopped)));
+        assert_matches!(fleet.within(TIMEOUT, "open", host.open(1, 1)).await, Err(OpenError::Stopped));
     });
 }
 
@@ -151,7 +152,7 @@ fn stale_node_id_cannot_open_or_delete_successor_stores() {
         fleet.bootstrap(1, &[13]).await.write(1).await.unwrap();
         let host = fleet.host(3);
         host.get(1).unwrap().shutdown().await;
-        assert!(matches!(host.open(1, 3).await, Err(OpenError::OtherNode { id: 3, present: 13 })));
+        assert_matches!(host.open(1, 3).await, Err(OpenError::OtherNode { id: 3, present: 13 }));
         fleet.disks[&3].lock().replicas.get_mut(&1).unwrap().count.panics_at_start = true;
         fleet.restart(3).await;
         fleet.remove(1, 3).await;

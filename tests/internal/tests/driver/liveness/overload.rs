@@ -1,5 +1,6 @@
 //! Clusters in which every node is slow, so that another leader would not help.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -147,7 +148,7 @@ fn writes_that_wait_for_a_hung_apply_end_as_unknown_after_the_hand_over() {
             leader.write(1).await
         };
         for outcome in fleet.within(fleet.recovery_max(), "the writes", join_all((0..20).map(write))).await {
-            assert!(matches!(outcome, Err(WriteError::Unknown { .. })), "{outcome:?}");
+            assert_matches!(outcome, Err(WriteError::Unknown { .. }));
         }
         replica.apply_faults.release();
         assert_eq!(leader.write(1).await, Ok(22));
@@ -227,7 +228,7 @@ fn hung_leader_without_a_successor_bounds_its_log() {
                 learner.write(size).await.unwrap();
             }
             let _at_the_limit = learner.write(size).await;
-            assert!(matches!(learner.write(size).await, Err(WriteError::Busy { .. })));
+            assert_matches!(learner.write(size).await, Err(WriteError::Busy { .. }));
             fleet.replica(1, 1).unwrap().apply_faults.slow_down(Duration::ZERO);
             fleet.world.let_pass(ms(10_000)).await;
             learner.write(size).await.unwrap();

@@ -1,5 +1,6 @@
 //! Sick nodes and links in clusters with witnesses or zones.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -147,7 +148,7 @@ fn idle_leader_that_rejects_a_write_for_a_lost_zone_invites_another_voter() {
             seen.fetch_or(matches!(message.body, Body::TrialInvitation { .. }), Ordering::Relaxed);
             true
         });
-        assert!(matches!(leader.write(1).await, Err(WriteError::ZonesUnavailable { .. })));
+        assert_matches!(leader.write(1).await, Err(WriteError::ZonesUnavailable { .. }));
         fleet.soon("an invitation", || has_invited.load(Ordering::Relaxed)).await;
     });
 }
@@ -332,7 +333,7 @@ fn write_that_was_appended_just_before_a_zone_outage_ends_as_unknown() {
         };
         let write = fleet.within(fleet.recovery_max(), "a response", leader.write(1));
         let (outcome, ()) = futures::join!(write, lose_zone);
-        assert!(matches!(outcome, Err(WriteError::Unknown { .. })), "{:?}: {outcome:?}", fleet.mode);
+        assert_matches!(outcome, Err(WriteError::Unknown { .. }), "{:?}: {outcome:?}", fleet.mode);
     });
 }
 
@@ -365,7 +366,7 @@ fn write_ends_although_the_bootstrap_never_completes() {
         fleet.spawn(async move { founder.initialize([(1, 0), (2, 0)].into()).await });
         fleet.soon("a leader", || fleet.leader(1).is_some()).await;
         let outcome = fleet.within(fleet.recovery_max() + 2 * TIMEOUT, "a write", leader.write(1)).await;
-        assert!(matches!(outcome, Err(WriteError::Transferring)), "{outcome:?}");
+        assert_matches!(outcome, Err(WriteError::Transferring));
     });
 }
 

@@ -1,5 +1,6 @@
 //! What the groups of a host share is budgeted and judged once: its disk, its builds, its links and its stalls.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
@@ -192,7 +193,7 @@ fn host_with_a_stalled_log_gets_no_leadership_and_holds_no_read() {
         fleet.world.let_pass(STALL_TIMEOUT).await;
         fleet.soon("the verdict", || faults(fleet, 3) == [Some(HealthFault::DiskStalled); 8]).await;
         let read = fleet.within(TIMEOUT, "the read", fleet.live(1, 3).unwrap().read()).await;
-        assert!(matches!(read, Err(ReadError::Behind { .. })), "{read:?}");
+        assert_matches!(read, Err(ReadError::Behind { .. }));
         assert!(fleet.within(TIMEOUT, "the hand-over", fleet.host(1).hand_over(8)).await.is_empty());
         assert_eq!(led_by(fleet, 2), 8);
     });

@@ -1,5 +1,7 @@
 //! Known bugs in client responses, and races between concurrent events.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::{Body, VoteKind};
 use openconsensus::{Config, LogId, MembershipChange, Message, RoleName};
@@ -24,8 +26,9 @@ fn appended_write_does_not_fail_on_step_down() {
         cluster.isolate(&[1]);
         network.run(&mut cluster, 4 * ELECTION_TIMEOUT_MS);
         assert!(!cluster.is_leader(1));
-        assert!(
-            matches!(cluster.reply(write), Some(Reply::Appended { .. })),
+        assert_matches!(
+            cluster.reply(write),
+            Some(Reply::Appended { .. }),
             "the write must not be reported as failed"
         );
         assert!(cluster.is_leader(2), "only node 2 has the entry");
@@ -71,7 +74,7 @@ fn requests_complete_when_leader_is_lost() {
     in_all_delivery_modes(|network| {
         let mut cluster = Cluster::of(3);
         let leaderless = cluster.write(2, 1);
-        assert!(matches!(cluster.reply(leaderless), Some(Reply::NotLeader { leader: None })));
+        assert_matches!(cluster.reply(leaderless), Some(Reply::NotLeader { leader: None }));
         network.elect(&mut cluster, 1);
         cluster.isolate(&[1]);
         let change = cluster.change(1, MembershipChange::AddLearners(nodes([4])));
@@ -87,7 +90,7 @@ fn requests_complete_when_leader_is_lost() {
         let Some(Reply::ChangeMembershipFailed(error)) = cluster.reply(change) else {
             panic!("the change did not fail")
         };
-        assert!(matches!(error, openconsensus::ChangeMembershipError::Unknown { .. }), "{error}");
+        assert_matches!(error, openconsensus::ChangeMembershipError::Unknown { .. }, "{error}");
     });
 }
 

@@ -1,5 +1,7 @@
 //! Known commit bugs: entries counted on too few disks, on the wrong members, or in the wrong term.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Engine, Input, Recovered, Reply};
 use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{
@@ -296,7 +298,7 @@ fn outgoing_voter_confirms_reads() {
     let asked: Vec<u64> = cluster.letters().filter(|msg| msg.is_heartbeat()).map(|msg| msg.to).collect();
     assert_eq!(asked, [2, 3, 4]);
     cluster.settle_but(is_append_to_3);
-    assert!(matches!(cluster.reply(read), Some(Reply::ReadReady { .. })));
+    assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
 }
 
 /// A leader that had removed itself still counted its own replica. An entry on it and one of the two remaining voters

@@ -1,5 +1,7 @@
 //! Known membership bugs: changes that split a cluster, stall it, or are left unfinished.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::monitoring::ProgressName;
 use openconsensus::wire::{AppendResult, Body};
@@ -121,7 +123,7 @@ fn inherited_change_blocks_new_change() {
     assert!(pending.index < cluster.committed(2));
     let request = cluster.change(2, MembershipChange::Remove(ids([5])));
     let second = cluster.change(2, MembershipChange::Remove(ids([4])));
-    assert!(matches!(change_error(&cluster, second), ChangeMembershipError::InProgress { .. }));
+    assert_matches!(change_error(&cluster, second), ChangeMembershipError::InProgress { .. });
     cluster.settle();
     assert!(is_changed(&cluster, request));
 }
@@ -606,10 +608,10 @@ fn unreachable_node_is_not_promoted() {
         assert_eq!(change_error(&cluster, request), &ChangeMembershipError::NotActive { id: 4 });
     }
     let transfer = cluster.transfer(1, Some(4));
-    assert!(matches!(
+    assert_matches!(
         cluster.reply(transfer),
         Some(Reply::TransferFailed(TransferError::NotAVoter { target: 4, .. }))
-    ));
+    );
     let write = cluster.write(1, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Applied);
@@ -686,9 +688,9 @@ fn initialized_node_rejects_bootstrap() {
     fresh.add_fresh(1);
     fresh.slow_disk(1);
     assert_eq!(initialize(&mut fresh, 1), None);
-    assert!(matches!(initialize(&mut fresh, 1), Some(InitializeError::AlreadyInitialized { .. })));
+    assert_matches!(initialize(&mut fresh, 1), Some(InitializeError::AlreadyInitialized { .. }));
     fresh.speed_up(1);
-    assert!(matches!(initialize(&mut fresh, 1), Some(InitializeError::AlreadyInitialized { .. })));
+    assert_matches!(initialize(&mut fresh, 1), Some(InitializeError::AlreadyInitialized { .. }));
 }
 
 /// A node had heard from a leader but received no entries yet. It bootstrapped its own cluster, so two different

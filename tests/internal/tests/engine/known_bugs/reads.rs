@@ -1,5 +1,7 @@
 //! Known bugs in linearizable reads, including lease bugs. Leases are off here, so every read needs a heartbeat round.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::{Body, VoteKind};
 use openconsensus::{Config, LogId, MembershipChange, Message};
@@ -226,8 +228,9 @@ fn single_voter_responds_to_learner_read() {
         network.run(&mut cluster, 100);
         let read = cluster.read(2);
         network.settle(&mut cluster);
-        assert!(
-            matches!(cluster.node(2).replies.get(&read), Some(Reply::ReadReady { index }) if *index == cluster.committed(1))
+        assert_matches!(
+            cluster.node(2).replies.get(&read),
+            Some(Reply::ReadReady { index }) if *index == cluster.committed(1)
         );
         assert!(!cluster.node(1).replies.contains_key(&read));
     });

@@ -1,5 +1,6 @@
 //! Known bugs in snapshots and log compaction.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply, SnapshotEffect, SnapshotId};
@@ -603,7 +604,7 @@ fn snapshot_membership_overrides_local_one() {
             for change in changes {
                 let request = cluster.change(1, change);
                 network.settle_but(&mut cluster, |msg| msg.to == 4);
-                assert!(matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. })));
+                assert_matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }));
             }
             cluster.write(1, 7);
             network.settle_but(&mut cluster, |msg| msg.to == 4);
@@ -670,7 +671,7 @@ fn unpurged_log_keeps_first_entry() {
         cluster.change(1, MembershipChange::AddLearners(nodes([4])));
         network.run(&mut cluster, ELECTION_TIMEOUT_MS);
         let first = cluster.node(4).view.at(1).expect("the first entry was sent");
-        assert!(matches!(first.payload, Payload::Membership(_)));
+        assert_matches!(first.payload, Payload::Membership(_));
         assert_eq!(cluster.metrics(4).counters.snapshots_installed, 0);
         // An empty node matches an append at `LogId::ZERO`.
         cluster.add_fresh(5);

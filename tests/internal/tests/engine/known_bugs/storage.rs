@@ -1,5 +1,7 @@
 //! Known storage, crash and restart bugs that concern the engine.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply, WriteId};
 use openconsensus::wire::{AppendResult, Body, VoteKind};
 use openconsensus::{
@@ -74,10 +76,10 @@ fn coalesced_or_reordered_completions_lose_nothing() {
     standalone.step(Input::Persisted { write: writes[0] });
     standalone.messages.clear();
     standalone.receive(3, 2, vote);
-    assert!(matches!(
+    assert_matches!(
         standalone.messages[..],
         [(3, Message { body: Body::VoteResponse { granted: true, .. }, .. })]
-    ));
+    );
 }
 
 /// tikv/tikv#9349, tikv/raft-rs#417 and #410.
@@ -567,6 +569,6 @@ fn volatile_state_is_rebuilt_from_snapshot_and_log() {
         network.run(&mut cluster, 2 * ELECTION_TIMEOUT_MS);
         assert_eq!(cluster.commands(1), (0..10).collect::<Vec<_>>());
         let reply = cluster.build_snapshot(1);
-        assert!(matches!(cluster.reply(reply), Some(Reply::SnapshotBuilt(_))));
+        assert_matches!(cluster.reply(reply), Some(Reply::SnapshotBuilt(_)));
     });
 }

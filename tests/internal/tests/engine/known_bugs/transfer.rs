@@ -1,5 +1,7 @@
 //! Known bugs in leadership transfer.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::{Body, VoteKind};
 use openconsensus::{Config, Message, TransferError, Tuning};
@@ -28,14 +30,14 @@ fn transfer_to_dead_node_times_out() {
             network.run(&mut cluster, 10);
         }
         let timed_out = TransferError::TimedOut { target: 2 };
-        assert!(matches!(cluster.reply(request), Some(Reply::TransferFailed(error)) if *error == timed_out));
+        assert_matches!(cluster.reply(request), Some(Reply::TransferFailed(error)) if *error == timed_out);
         let write = cluster.write(1, 2);
         network.settle(&mut cluster);
         assert_eq!(cluster.outcome(write), Outcome::Applied);
         // The failed transfer does not block the next one.
         let request = cluster.transfer(1, Some(3));
         network.run(&mut cluster, 100);
-        assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 3 })));
+        assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 3 }));
     });
 }
 
@@ -76,7 +78,7 @@ fn timeout_now_waits_for_catch_up_and_is_retried() {
             network.run(&mut cluster, 100);
             assert!(cluster.is_leader(2), "after {lost} losses:\n{}", cluster.describe());
             assert_eq!(cluster.term(2), term + 1, "repeats cause only one election");
-            assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 })));
+            assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 }));
         }
     });
 }
@@ -121,7 +123,7 @@ fn transfer_bypasses_leader_stickiness() {
             assert!(cluster.is_leader(4), "{}", cluster.describe());
             assert!((cluster.now - begun).as_millis() <= 60, "the transfer waited for an election timeout");
             network.run(&mut cluster, 100);
-            assert!(matches!(cluster.reply(request), Some(Reply::Transferred { leader: 4 })));
+            assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 4 }));
         }
     });
 }
@@ -140,7 +142,7 @@ fn stale_timeout_now_is_ignored() {
         let late = cluster.intercept(is_timeout_now);
         cluster.isolate(&[2]);
         network.run(&mut cluster, 2 * Config::default().tuning.transfer_timeout_ms);
-        assert!(matches!(cluster.reply(request), Some(Reply::TransferFailed(_))));
+        assert_matches!(cluster.reply(request), Some(Reply::TransferFailed(_)));
         cluster.heal();
         network.elect(&mut cluster, 3);
         let term = cluster.term(3);

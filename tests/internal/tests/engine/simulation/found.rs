@@ -1,5 +1,7 @@
 //! Scenarios that the simulator has found.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply};
 use openconsensus::{ChangeMembershipError, Config, MembershipChange, Tuning};
 use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter};
@@ -34,11 +36,7 @@ fn new_leader_serves_reads_in_a_zone_outage_while_a_change_of_zones_is_pending()
     let read = cluster.read(2);
     cluster.run(ELECTION_TIMEOUT_MS);
     let committed = cluster.committed(2);
-    assert!(
-        matches!(cluster.reply(read), Some(Reply::ReadReady { index }) if *index == committed),
-        "{:?}",
-        cluster.reply(read)
-    );
+    assert_matches!(cluster.reply(read), Some(Reply::ReadReady { index }) if *index == committed);
 }
 
 /// Node 2 alone will remain, and needs a snapshot that the witness cannot send.
