@@ -117,8 +117,8 @@ impl<C: TypeConfig> Entries<C> {
     #[doc(alias = "try_from")]
     pub fn try_new(entries: Vec<Entry<C>>) -> Result<Self, CodecError> {
         entries.iter().try_for_each(|entry| check_index(entry.log_id.index))?;
-        for pair in entries.windows(2) {
-            let (previous, next) = (pair[0].log_id, pair[1].log_id);
+        for [previous, next] in entries.array_windows() {
+            let (previous, next) = (previous.log_id, next.log_id);
             if next.index != previous.index + 1 || next.term < previous.term {
                 return Err(CodecError(format!(
                     "entry {next} cannot follow entry {previous}: entries must have consecutive indexes and terms that do not decrease"
@@ -353,8 +353,8 @@ impl<C: TypeConfig> From<Vec<Entry<C>>> for Entries<C> {
         if entries.is_empty() {
             return Self::empty();
         }
-        for pair in entries.windows(2) {
-            check_order(pair[0].log_id, pair[1].log_id);
+        for [previous, next] in entries.array_windows() {
+            check_order(previous.log_id, next.log_id);
         }
         Self { repr: Repr::One(Chunk::whole(Batch::new(entries, encoded::Cache::new()))) }
     }

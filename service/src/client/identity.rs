@@ -178,7 +178,7 @@ impl Connection {
 
 /// The ids do not show which of two clusters has the current data, so the error favours neither.
 fn ensure_one_cluster(members: &mut [(&str, ClusterId)]) -> Result<(), ClientError> {
-    if members.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+    if members.array_windows().all(|[a, b]| a.1 == b.1) {
         return Ok(());
     }
     members.sort();

@@ -114,9 +114,9 @@ pub(crate) fn scan_remaining<D: Disk>(
     let names = disk.list().map_err(|error| About(&dir).io(error))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();
-    for pair in numbers.windows(2) {
-        if pair[0] + 1 != pair[1] {
-            return Err(About(&disk.path(&segment_name(pair[0] + 1))).damaged("the file is missing"));
+    for &[number, next] in numbers.array_windows() {
+        if number + 1 != next {
+            return Err(About(&disk.path(&segment_name(number + 1))).damaged("the file is missing"));
         }
     }
     let mut headers = Vec::new();

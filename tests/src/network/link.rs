@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(once.len() as u64, 2000 - lost);
         let repeated = arrived.len() - once.len();
         assert!((100..300).contains(&repeated), "{repeated} repeated");
-        let overtaken = arrived.windows(2).filter(|pair| pair[1] < pair[0]).count();
+        let overtaken = arrived.array_windows().filter(|[first, second]| second < first).count();
         assert!(100 < overtaken, "{overtaken} overtaken");
         assert_eq!(arrivals(3, &LinkFaults::rough(), 2000), (arrived.clone(), lost));
         assert_ne!(arrivals(4, &LinkFaults::rough(), 2000).0, arrived);

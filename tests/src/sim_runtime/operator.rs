@@ -144,8 +144,7 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         if self.observed.has_random_changes.load(Ordering::SeqCst) {
             return;
         }
-        for pair in self.observed.logs.applied_memberships(&self.observed.oracle).windows(2) {
-            let [before, after] = [&pair[0], &pair[1]];
+        for [before, after] in self.observed.logs.applied_memberships(&self.observed.oracle).array_windows() {
             let target = if after.goal().is_empty() { after.voters() } else { after.goal() };
             if target.len() < before.goal().len().min(before.voters().len()) {
                 self.observed

@@ -68,7 +68,7 @@ async fn wait_for_checksums(cluster: &mut Cluster, timeout: Duration) -> Result<
             checksums.push(Checksum { node, applied: taken.applied_index, checksum: taken.checksum });
         }
         // An election between the calls appends an entry. Checksums at different indexes are not comparable, so retry.
-        let is_same_entry = checksums.windows(2).all(|pair| pair[0].applied == pair[1].applied);
+        let is_same_entry = checksums.array_windows().all(|[a, b]| a.applied == b.applied);
         if is_same_entry || Instant::now() >= deadline {
             return Ok(checksums);
         }

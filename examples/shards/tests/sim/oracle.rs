@@ -58,8 +58,8 @@ impl Oracle {
         for region in &open {
             assert!(region.end.is_empty() || region.start < region.end, "{region}");
         }
-        for pair in open.windows(2) {
-            assert!(!pair[0].overlaps(pair[1]), "{} and {} overlap", pair[0], pair[1]);
+        for [a, b] in open.array_windows() {
+            assert!(!a.overlaps(b), "{a} and {b} overlap");
         }
     }
 }

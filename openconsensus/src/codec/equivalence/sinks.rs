@@ -67,7 +67,8 @@ impl Sink for Canonical {
         let mut starts = self.starts.pop().expect("a compound is open");
         let Some(&first) = starts.first() else { return };
         starts.push(self.out.len());
-        let mut elements: Vec<_> = starts.windows(2).map(|pair| &self.out[pair[0]..pair[1]]).collect();
+        let mut elements: Vec<_> =
+            starts.array_windows().map(|&[start, end]| &self.out[start..end]).collect();
         elements.sort_unstable();
         let sorted = elements.concat();
         self.out[first..].copy_from_slice(&sorted);

@@ -363,8 +363,8 @@ mod tests {
             "silent",
             "witness",
         ];
-        for pair in order.windows(2) {
-            assert!(PeerStatus::of(pair[1]).rank() < PeerStatus::of(pair[0]).rank(), "{pair:?}");
+        for &[first, second] in order.array_windows() {
+            assert!(PeerStatus::of(second).rank() < PeerStatus::of(first).rank(), "{first:?}, {second:?}");
         }
     }
 }

@@ -252,8 +252,8 @@ fn cancellations(is_connected: bool) -> Vec<u32> {
 
 #[test]
 fn a_pause_prolongs_an_outage_by_at_most_a_quarter() {
-    for pair in cancellations(true).windows(2) {
-        assert!(pair[1] - pair[0] <= (pair[0] / 4).clamp(2, 32), "{pair:?}");
+    for [before, after] in cancellations(true).array_windows() {
+        assert!(after - before <= (before / 4).clamp(2, 32), "{before}, {after}");
     }
 }
 

@@ -69,8 +69,8 @@ impl Wal {
             |name: &String| name.strip_suffix(".segment").filter(|digits| digits.len() == 20)?.parse().ok();
         let mut numbers: Vec<u64> = disk.list().at(dir)?.iter().filter_map(number).collect();
         numbers.sort_unstable();
-        for pair in numbers.windows(2) {
-            ensure(pair[0] + 1 == pair[1], "the file is missing").at(&segment_path(dir, pair[0] + 1))?;
+        for &[number, next] in numbers.array_windows() {
+            ensure(number + 1 == next, "the file is missing").at(&segment_path(dir, number + 1))?;
         }
         let (mut owner, mut replay, mut segment_bytes) = (None, Replay::default(), 0);
         for number in numbers {

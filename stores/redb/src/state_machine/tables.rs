@@ -28,8 +28,8 @@ pub(crate) fn declared_tables<C: SendConfig, A: Application<C>>(application: &A)
     let mut tables = application.tables();
     tables.push(StateTable::of(SESSIONS));
     tables.sort_by(|a, b| a.name().cmp(b.name()));
-    for pair in tables.windows(2) {
-        assert!(pair[0].name() != pair[1].name(), "table {:?} is declared twice", pair[0].name());
+    for [table, next] in tables.array_windows() {
+        assert!(table.name() != next.name(), "table {:?} is declared twice", table.name());
     }
     tables.into()
 }

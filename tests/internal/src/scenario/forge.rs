@@ -80,7 +80,7 @@ fn append(words: &mut Words<'_>) -> Result<Body<Test>> {
             ids.extend(log_ids(words.next("an entry")?)?);
         }
     }
-    if !ids.windows(2).all(|pair| pair[0].index + 1 == pair[1].index) {
+    if !ids.array_windows().all(|[id, next]| id.index + 1 == next.index) {
         return invalid("the entries are not consecutive", "`entries 4..5@2 6@3`");
     }
     let entry = |log_id| Entry::new(log_id, Payload::Command(command_at(log_id)));

@@ -77,8 +77,8 @@ impl<'a> Graph<'a> {
         let mut all = BTreeMap::new();
         for (key, writers) in lists.writers() {
             let end = self.node();
-            for pair in writers.in_order.windows(2) {
-                self.connect(pair[0], EdgeKind::WriteWrite(key), pair[1]);
+            for &[writer, next] in writers.in_order.array_windows() {
+                self.connect(writer, EdgeKind::WriteWrite(key), next);
             }
             if let Some(last) = writers.in_order.last() {
                 self.connect(*last, EdgeKind::WriteWrite(key), end);

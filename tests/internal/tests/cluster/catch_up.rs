@@ -127,7 +127,10 @@ async fn watch_learner_reports_progress_until_promotable() {
     cluster.log_faults(2).release();
     assert_eq!(watching.await.unwrap(), Ok(()));
     let seen = std::mem::take(&mut *seen.lock().unwrap());
-    assert!(seen.windows(2).all(|pair| pair[0].0 <= pair[1].0), "the match index regressed: {seen:?}");
+    assert!(
+        seen.array_windows().all(|[before, after]| before.0 <= after.0),
+        "the match index regressed: {seen:?}"
+    );
     assert_eq!(seen[0].0, 0);
     assert!(seen.last().is_some_and(|(matched, lag)| 500 < *matched && *lag <= 5), "{seen:?}");
     raft.promote([2]).await.unwrap();

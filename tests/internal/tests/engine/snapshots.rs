@@ -68,12 +68,12 @@ fn jitter_staggers_snapshots_without_delaying_them() {
     firsts.dedup();
     assert!(3 <= firsts.len(), "the first snapshots of five nodes end at {firsts:?}");
     for indexes in &snapshot_indexes[1..] {
-        for pair in indexes.windows(2) {
-            assert!((50..=100).contains(&(pair[1] - pair[0])), "{snapshot_indexes:?}");
+        for [before, after] in indexes.array_windows() {
+            assert!((50..=100).contains(&(after - before)), "{snapshot_indexes:?}");
         }
         // The jitter is redrawn for each snapshot.
         let distances: std::collections::BTreeSet<_> =
-            indexes.windows(2).map(|pair| pair[1] - pair[0]).collect();
+            indexes.array_windows().map(|[before, after]| after - before).collect();
         assert!(1 < distances.len(), "{snapshot_indexes:?}");
     }
 }

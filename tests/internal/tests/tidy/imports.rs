@@ -42,9 +42,9 @@ pub(crate) fn definition(source: &Source, line: usize, path: &[String]) -> Strin
 /// `#[macro_export]` puts a macro at the crate's root. This returns its path in the module that defines it.
 fn exported_macro(source: &Source, name: &str) -> Option<String> {
     let directory = format!("{}/src", source.path.split_once("/src/")?.0);
-    let defines = |pair: &[Mention]| pair[0].name() == "macro_rules" && pair[1].name() == name;
+    let defines = |[first, second]: &[Mention; 2]| first.name() == "macro_rules" && second.name() == name;
     let mut files = sources().values().filter(|file| file.is_under(&directory));
-    let file = files.find(|file| file.tokens.mentions.windows(2).any(defines))?;
+    let file = files.find(|file| file.tokens.mentions.array_windows().any(defines))?;
     Some(format!("{}::{name}", module_of(file)))
 }
 

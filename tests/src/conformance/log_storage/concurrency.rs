@@ -87,7 +87,7 @@ async fn read_concurrently<C: TypeConfig>(
             let expected: Vec<_> =
                 history[first..].iter().map(|model| model.read(range.clone(), bytes_max)).collect();
             expected.iter().any(|state| same_entries(state, &seen))
-                || expected.windows(2).any(|states| is_between(&states[0], &seen, &states[1]))
+                || expected.array_windows().any(|[before, after]| is_between(before, &seen, after))
         };
         if !is_consistent {
             let states = history.borrow();

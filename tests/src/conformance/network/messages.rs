@@ -63,7 +63,7 @@ where
     ensure(b.heartbeats(&a) == expected, first_mismatch("heartbeats", &b.heartbeats(&a)), expectation)?;
     ensure(b.appends(&a) == expected, first_mismatch("appends", &b.appends(&a)), expectation)?;
     let back = a.heartbeats(&b);
-    ensure(back.windows(2).all(|pair| pair[0] <= pair[1]), first_mismatch("responses", &back), expectation)?;
+    ensure(back.is_sorted(), first_mismatch("responses", &back), expectation)?;
     a.stop(factory).await;
     b.stop(factory).await;
     Ok(())

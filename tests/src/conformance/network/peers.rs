@@ -56,7 +56,7 @@ where
         let arrived = || b.heartbeats(&a).iter().filter(|arrived| first <= **arrived).count();
         round = a.heartbeat_until(factory, id, &b.node, round, expectation, || 3 <= arrived()).await?;
         let rounds = b.heartbeats(&a);
-        let is_sorted = rounds.windows(2).all(|pair| pair[0] < pair[1]);
+        let is_sorted = rounds.array_windows().all(|[round, next]| round < next);
         ensure(
             is_sorted,
             format!("after a restart of the peer: {rounds:?}"),

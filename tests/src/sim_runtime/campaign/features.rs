@@ -131,7 +131,7 @@ impl Features {
     }
 
     pub(in crate::sim_runtime) fn has_priorities(&self) -> bool {
-        self.priorities.windows(2).any(|pair| pair[0] != pair[1])
+        self.priorities.array_windows().any(|[a, b]| a != b)
     }
 }
 

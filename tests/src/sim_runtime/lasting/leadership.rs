@@ -100,11 +100,10 @@ impl Leaders {
         }
         // Each voter with a higher priority may try once, and lose leadership again. Its back-off outlasts the run.
         // A leader that is slow or has faulty links may serve for a while, and then hand over once.
-        let is_late_hand_over = |pair: &[Leadership]| {
-            pair[1].is_late && pair[0].id != pair[1].id && !view.able.contains(&pair[0].id)
-        };
+        let is_late_hand_over =
+            |[old, new]: &[Leadership; 2]| new.is_late && old.id != new.id && !view.able.contains(&old.id);
         let late_max =
-            2 * voters().map(outranking).max()? + usize::from(history.windows(2).any(is_late_hand_over));
+            2 * voters().map(outranking).max()? + usize::from(history.array_windows().any(is_late_hand_over));
         let late = history.iter().filter(|leader| leader.is_late).count();
         if late_max < late && current.is_late && current.since == view.now {
             view.miss("leadership settles", format_args!("{history:?}"));

@@ -157,8 +157,7 @@ impl<C: TypeConfig> Log<C> {
     }
 
     fn check_recovered(&self) -> Result<(), String> {
-        for pair in self.terms.windows(2) {
-            let [before, start] = [pair[0], pair[1]];
+        for [before, start] in self.terms.array_windows() {
             if start.index <= before.index || start.term <= before.term || self.last.index < start.index {
                 return Err(format!(
                     "term start {start} cannot follow {before} in a log that ends at {}",
@@ -173,9 +172,9 @@ impl<C: TypeConfig> Log<C> {
         if self.term_at(self.applied.index) != Some(self.applied.term) {
             return Err(format!("the state machine has applied {}, which is not in the log", self.applied));
         }
-        for pair in self.memberships.windows(2) {
-            if pair[1].log_id.index <= pair[0].log_id.index {
-                return Err(format!("membership {} does not follow {}", pair[1].log_id, pair[0].log_id));
+        for [before, after] in self.memberships.array_windows() {
+            if after.log_id.index <= before.log_id.index {
+                return Err(format!("membership {} does not follow {}", after.log_id, before.log_id));
             }
         }
         Ok(())
