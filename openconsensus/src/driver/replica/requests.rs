@@ -273,9 +273,8 @@ impl<C: TypeConfig> Requests<C> {
     /// Serves the reads whose index is applied, and fails those whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant, times: &mut Recorder) {
         let applied = self.applied;
-        while let Some((needed, deadline, _)) = self.readers.front()
-            && (*needed <= applied || *deadline <= now)
-            && let Some((needed, _, batch)) = self.readers.pop_front()
+        while let Some((needed, _, batch)) =
+            self.readers.pop_front_if(|(needed, deadline, _)| *needed <= applied || *deadline <= now)
         {
             if needed <= applied {
                 self.serve(batch, now, times);

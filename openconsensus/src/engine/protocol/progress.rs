@@ -310,9 +310,7 @@ impl Progress {
             self.first_snapshot = FirstSnapshot::Settled;
         }
         let mut result = Matched::default();
-        while self.inflight.appends.front().is_some_and(|sent| sent.last <= matched)
-            && let Some(sent) = self.inflight.appends.pop_front()
-        {
+        while let Some(sent) = self.inflight.appends.pop_front_if(|sent| sent.last <= matched) {
             self.inflight.bytes -= sent.bytes;
             // A peer that drops entries still acknowledges probes.
             self.window = self.window.saturating_add((0 < sent.bytes).into());

@@ -98,9 +98,7 @@ impl<C: TypeConfig> Leader<C> {
         // A new leader may not know the latest commit index yet.
         let Some(inherited) = self.inherited_index(&cx.log) else { return };
         let confirmed = self.confirmed_round(cx);
-        while self.reads.front().is_some_and(|read| read.round <= confirmed)
-            && let Some(read) = self.reads.pop_front()
-        {
+        while let Some(read) = self.reads.pop_front_if(|read| read.round <= confirmed) {
             cx.counters.reads_by_round += 1;
             respond(cx, read.requester, read.index.max(inherited));
         }

@@ -89,8 +89,7 @@ impl<C: TypeConfig> Tail<C> {
 
     /// Removes the entries at and after `from`.
     pub(in crate::engine::protocol) fn truncate(&mut self, from: Index) {
-        while self.chunks.back().is_some_and(|chunk| from < chunk.end) {
-            let Some(chunk) = self.chunks.pop_back() else { break };
+        while let Some(chunk) = self.chunks.pop_back_if(|chunk| from < chunk.end) {
             self.bytes -= chunk.bytes;
             let kept = chunk.slice(&(chunk.start..from));
             if !kept.is_empty() {

@@ -159,8 +159,7 @@ impl Sent {
         }
         self.bytes += packet.len() as u64;
         traffic.bytes += packet.len() as u64;
-        if traffic.planned_cuts.front().is_some_and(|bytes| *bytes <= self.bytes) {
-            traffic.planned_cuts.pop_front();
+        if traffic.planned_cuts.pop_front_if(|bytes| *bytes <= self.bytes).is_some() {
             traffic.cuts += 1;
             self.is_cut = true;
         }
