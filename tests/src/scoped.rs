@@ -2,21 +2,14 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::thread::LocalKey;
 
 type Key<T> = &'static LocalKey<RefCell<T>>;
 
 /// Gives `key` this value during `work`.
 pub(crate) fn during<T: 'static, R>(key: Key<T>, value: T, work: impl FnOnce() -> R) -> R {
-    struct Restore<T: 'static>(Key<T>, T);
-
-    impl<T> Drop for Restore<T> {
-        fn drop(&mut self) {
-            self.0.with_borrow_mut(|value| std::mem::swap(value, &mut self.1));
-        }
-    }
-
-    let _restore = Restore(key, key.replace(value));
+    let _restore = DropGuard::new(key.replace(value), |previous| drop(key.replace(previous)));
     work()
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -78,26 +79,19 @@ impl TcpConnector {
         }
         let began = Instant::now();
         name.send_modify(|name| name.pending = Some(began));
-        let (pending, address) = (Pending(name.clone()), address.to_owned());
+        // The guard also ends the lookup if its runtime shuts down.
+        let pending = DropGuard::new(name.clone(), |name| name.send_modify(|name| name.pending = None));
+        let address = address.to_owned();
         drop(tokio::spawn(async move {
             let found = lookup.await;
             tracing::debug!(address, ?found, took = ?began.elapsed(), "DNS lookup finished");
-            pending.0.send_modify(|name| match found {
+            pending.send_modify(|name| match found {
                 Ok(addresses) => (name.addresses, name.error) = (addresses, None),
                 Err(error) => name.error = Some(error.to_string()),
             });
             drop(pending);
         }));
         (name.subscribe(), began)
-    }
-}
-
-/// Marks the lookup as finished on drop, which also covers the shutdown of its runtime.
-struct Pending(watch::Sender<Name>);
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        self.0.send_modify(|name| name.pending = None);
     }
 }
 

@@ -7,23 +7,15 @@ mod kills;
 mod leases;
 
 use std::assert_matches;
+use std::mem::DropGuard;
 
 use futures::StreamExt;
 use futures::channel::mpsc;
 use openconsensus_harness::poll;
-use openconsensus_service::{Admin, ClientError, Exit, Leader};
+use openconsensus_service::{Admin, ClientError, Exit};
 use tokio::time::timeout;
 
-use crate::common::{Cluster, Counters, INTERVAL, TIMEOUT, add, addresses, builder, options};
-
-/// Reports the leader when its task is dropped.
-struct ReportOnDrop(Leader<Counters>, mpsc::UnboundedSender<Leader<Counters>>);
-
-impl Drop for ReportOnDrop {
-    fn drop(&mut self) {
-        let _ = self.1.unbounded_send(self.0.clone());
-    }
-}
+use crate::common::{Cluster, INTERVAL, TIMEOUT, add, addresses, builder, options};
 
 #[tokio::test]
 async fn leader_task_ends_with_its_leadership_and_cannot_write_afterwards() {
@@ -32,7 +24,8 @@ async fn leader_task_ends_with_its_leadership_and_cannot_write_afterwards() {
         let (started, ended) = (started.clone(), ended.clone());
         builder.leader_task(move |leader| {
             let _ = started.unbounded_send(leader.term());
-            let guard = ReportOnDrop(leader, ended.clone());
+            let ended = ended.clone();
+            let guard = DropGuard::new(leader, move |leader| drop(ended.unbounded_send(leader)));
             async move {
                 let _guard = guard;
                 std::future::pending().await

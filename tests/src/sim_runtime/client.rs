@@ -1,8 +1,8 @@
 //! Simulated clients of a `SimGroup`: writes that find the leader and retry, and linearizable reads.
 
 use std::future::Future;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::mem::DropGuard;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -239,7 +239,10 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
 
     /// Runs `request` as a task, which counts as an open request until it ends.
     pub(super) fn spawn_request(&self, request: impl Future<Output = ()> + MaybeSend + 'static) {
-        let open = PendingGuard::new(self.shared.open_requests.clone());
+        self.shared.open_requests.fetch_add(1, Ordering::SeqCst);
+        let open = DropGuard::new(self.shared.open_requests.clone(), |count| {
+            count.fetch_sub(1, Ordering::SeqCst);
+        });
         self.world().spawn(async move {
             request.await;
             drop(open);
@@ -268,21 +271,5 @@ async fn write_through<C: TypeConfig>(
             outcomes.next().await.expect("one outcome for one command")
         }
         _ => raft.write(command).await,
-    }
-}
-
-/// Counts one pending request until it is dropped.
-struct PendingGuard(Arc<AtomicU64>);
-
-impl PendingGuard {
-    fn new(count: Arc<AtomicU64>) -> Self {
-        count.fetch_add(1, Ordering::SeqCst);
-        Self(count)
-    }
-}
-
-impl Drop for PendingGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -1,5 +1,6 @@
 //! What the stores of one machine share: its space, its queue of fsyncs, and a call that never returns.
 
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -96,7 +97,8 @@ impl Device {
         let is_trapped = lock(&self.lock().trap).take_if(|trapped| *trapped == call).is_some();
         if is_trapped {
             self.lock().hung.push((self.group, call));
-            let _hung = Hung(self, call);
+            let _hung =
+                DropGuard::new((self.group, call), |ended| self.lock().hung.retain(|hung| *hung != ended));
             std::future::pending().await
         }
     }
@@ -123,13 +125,5 @@ impl Device {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
-    }
-}
-
-struct Hung<'a>(&'a Device, StoreCall);
-
-impl Drop for Hung<'_> {
-    fn drop(&mut self) {
-        self.0.lock().hung.retain(|hung| *hung != (self.0.group, self.1));
     }
 }

@@ -1,5 +1,6 @@
 //! Runtimes with one deliberate defect each. The suite must name the check that the defect violates.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake};
@@ -109,7 +110,9 @@ impl AsyncRuntime for BrokenRuntime {
             .then(|| self.inner.sleep_until(self.inner.now() + Duration::from_micros(1)));
         let forgets = self.fault == Fault::TimersForgetLaterWakers;
         timers.fetch_add(1, Ordering::SeqCst);
-        let count = Count(timers);
+        let count = DropGuard::new(timers, |timers| {
+            timers.fetch_sub(1, Ordering::SeqCst);
+        });
         async move {
             let _count = count;
             OptionFuture::from(pause).await;
@@ -119,15 +122,6 @@ impl AsyncRuntime for BrokenRuntime {
 
     fn seed(&self) -> u64 {
         if self.fault == Fault::SameSeed { 7 } else { self.inner.seed() }
-    }
-}
-
-/// Decrements the count of live timers when dropped.
-struct Count(Arc<AtomicU64>);
-
-impl Drop for Count {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

@@ -1,6 +1,7 @@
 //! One connection through a proxy.
 
 use std::io;
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -61,7 +62,8 @@ impl Connection {
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
         let requests = async {
-            let _open = Open::new(&self.shared);
+            self.shared.traffic().open += 1;
+            let _open = DropGuard::new(&self.shared, |shared| shared.traffic().open -= 1);
             self.forward(held.as_slice().chain(from_client), to_server, Direction::Requests).await
         };
         let responses = self.forward(from_server, to_client, Direction::Responses);
@@ -164,22 +166,6 @@ impl Sent {
             self.is_cut = true;
         }
         Ok(())
-    }
-}
-
-/// Counts a connection as open until it is dropped.
-struct Open<'a>(&'a Shared);
-
-impl<'a> Open<'a> {
-    fn new(shared: &'a Shared) -> Self {
-        shared.traffic().open += 1;
-        Self(shared)
-    }
-}
-
-impl Drop for Open<'_> {
-    fn drop(&mut self) {
-        self.0.traffic().open -= 1;
     }
 }
 
