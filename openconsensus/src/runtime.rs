@@ -236,14 +236,11 @@ pub struct TokioRuntime;
 
 #[cfg(feature = "tokio")]
 impl AsyncRuntime for TokioRuntime {
-    #[cfg(not(feature = "single-threaded"))]
     fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
-        drop(tokio::spawn(task));
-    }
-
-    #[cfg(feature = "single-threaded")]
-    fn spawn(&self, task: impl Future<Output = ()> + MaybeSend + 'static) {
-        drop(tokio::task::spawn_local(task));
+        cfg_select! {
+            feature = "single-threaded" => drop(tokio::task::spawn_local(task)),
+            _ => drop(tokio::spawn(task)),
+        }
     }
 
     #[cfg(not(feature = "single-threaded"))]

@@ -64,8 +64,8 @@ fn exit(failure: &Failure) -> ! {
     program::report(failure);
     stderr::flush(stderr::FLUSH_TIMEOUT);
     // Skips the exit handlers, which could wait for a blocked thread.
-    #[cfg(unix)]
-    signal_hook::low_level::exit(failure.exit as i32);
-    #[cfg(not(unix))]
-    std::process::exit(failure.exit as i32);
+    cfg_select! {
+        unix => signal_hook::low_level::exit(failure.exit as i32),
+        _ => std::process::exit(failure.exit as i32),
+    }
 }

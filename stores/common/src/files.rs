@@ -22,16 +22,16 @@ pub fn len(path: &Path) -> Result<Option<u64>, OpenError> {
 /// Whether `path` is known to be a mount point. Only Linux 5.8 and later tell; device numbers would miss a bind mount.
 #[doc(hidden)]
 pub fn is_mount_point(path: &Path) -> bool {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-        statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
-            .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-    }
-    #[cfg(not(target_os = "linux"))]
-    {
-        let _ = path;
-        false
+    cfg_select! {
+        target_os = "linux" => {
+            use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+            statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+                .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        }
+        _ => {
+            let _ = path;
+            false
+        }
     }
 }
 

@@ -9,13 +9,13 @@ use std::path::Path;
 ///
 /// `path` is missing or inaccessible.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    #[cfg(unix)]
-    {
-        let stats = rustix::fs::statvfs(path)?;
-        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    cfg_select! {
+        unix => {
+            let stats = rustix::fs::statvfs(path)?;
+            Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+        }
+        _ => path.metadata().map(|_| u64::MAX),
     }
-    #[cfg(not(unix))]
-    path.metadata().map(|_| u64::MAX)
 }
 
 /// The size of the file system of `path`; `u64::MAX` on platforms other than Unix.
@@ -24,13 +24,13 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 ///
 /// `path` is missing or inaccessible.
 pub fn disk_bytes(path: &Path) -> io::Result<u64> {
-    #[cfg(unix)]
-    {
-        let stats = rustix::fs::statvfs(path)?;
-        Ok(stats.f_blocks.saturating_mul(stats.f_frsize))
+    cfg_select! {
+        unix => {
+            let stats = rustix::fs::statvfs(path)?;
+            Ok(stats.f_blocks.saturating_mul(stats.f_frsize))
+        }
+        _ => path.metadata().map(|_| u64::MAX),
     }
-    #[cfg(not(unix))]
-    path.metadata().map(|_| u64::MAX)
 }
 
 /// The unallocated bytes of the sparse file `path`; its whole length on platforms other than Unix.
@@ -40,10 +40,10 @@ pub fn disk_bytes(path: &Path) -> io::Result<u64> {
 /// `path` is missing or inaccessible.
 pub fn hole_bytes(path: &Path) -> io::Result<u64> {
     let file = path.metadata()?;
-    #[cfg(unix)]
-    let allocated = std::os::unix::fs::MetadataExt::blocks(&file).saturating_mul(512);
-    #[cfg(not(unix))]
-    let allocated = 0;
+    let allocated = cfg_select! {
+        unix => std::os::unix::fs::MetadataExt::blocks(&file).saturating_mul(512),
+        _ => 0,
+    };
     Ok(file.len().saturating_sub(allocated))
 }
 

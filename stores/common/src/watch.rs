@@ -74,15 +74,15 @@ pub fn check_id(path: &Path, found: io::Result<u128>, expected: Option<u128>) ->
 
 /// The device and inode number. 0 outside Unix, where a replacement therefore goes unnoticed.
 pub fn file_id(metadata: &Metadata) -> u128 {
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::MetadataExt;
-        (u128::from(metadata.dev()) << 64) | u128::from(metadata.ino())
-    }
-    #[cfg(not(unix))]
-    {
-        let _ = metadata;
-        0
+    cfg_select! {
+        unix => {
+            use std::os::unix::fs::MetadataExt;
+            (u128::from(metadata.dev()) << 64) | u128::from(metadata.ino())
+        }
+        _ => {
+            let _ = metadata;
+            0
+        }
     }
 }
 

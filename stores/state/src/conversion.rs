@@ -108,8 +108,8 @@ fn relocate(name: impl AsRef<Path>, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn device(path: &Path) -> io::Result<u64> {
-    #[cfg(unix)]
-    return Ok(std::os::unix::fs::MetadataExt::dev(&path.metadata()?));
-    #[cfg(not(unix))]
-    path.metadata().map(|_| 0)
+    cfg_select! {
+        unix => Ok(std::os::unix::fs::MetadataExt::dev(&path.metadata()?)),
+        _ => path.metadata().map(|_| 0),
+    }
 }

@@ -24,10 +24,10 @@ pub fn processor_time() -> Duration {
 /// When there is no such process.
 pub fn processor_time_of(process: u32) -> io::Result<Duration> {
     let ticks = parse(&std::fs::read_to_string(format!("/proc/{process}/stat"))?)?;
-    #[cfg(unix)]
-    let ticks_per_second = rustix::param::clock_ticks_per_second();
-    #[cfg(not(unix))]
-    let ticks_per_second = 100;
+    let ticks_per_second = cfg_select! {
+        unix => rustix::param::clock_ticks_per_second(),
+        _ => 100,
+    };
     Ok(Duration::from_nanos(ticks * (1_000_000_000 / ticks_per_second)))
 }
 

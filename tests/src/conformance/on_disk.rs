@@ -184,10 +184,10 @@ fn flip_bit(root: &Path, below: &Path) -> io::Result<bool> {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     let found = path.metadata()?;
-    #[cfg(unix)]
-    let may_be_linked = 1 < std::os::unix::fs::MetadataExt::nlink(&found);
-    #[cfg(not(unix))]
-    let may_be_linked = true;
+    let may_be_linked = cfg_select! {
+        unix => 1 < std::os::unix::fs::MetadataExt::nlink(&found),
+        _ => true,
+    };
     // A checkpoint shares its files with the live database, which must stay intact.
     if may_be_linked || found.permissions().readonly() {
         fs::remove_file(&path)?;

@@ -14,10 +14,11 @@ use super::faults::{Call, Failure};
 use super::target::{Target, mappings};
 
 /// The number of `posix_fadvise`. The crate `libc` lacks it for some architectures with the generic numbers.
-#[cfg(any(target_arch = "x86_64", target_arch = "s390x"))]
-pub const SYS_FADVISE: c_long = libc::SYS_fadvise64;
-#[cfg(not(any(target_arch = "x86_64", target_arch = "s390x")))]
-pub const SYS_FADVISE: c_long = if cfg!(target_arch = "powerpc64") { 233 } else { 223 };
+pub const SYS_FADVISE: c_long = cfg_select! {
+    any(target_arch = "x86_64", target_arch = "s390x") => libc::SYS_fadvise64,
+    target_arch = "powerpc64" => 233,
+    _ => 223,
+};
 
 /// A copy proceeds in steps of this size, so that it can pause or fail halfway.
 const COPY_BYTES_MAX: u64 = 1 << 20;
