@@ -61,8 +61,8 @@ impl CommandResult {
     fn of(output: Output) -> Self {
         Self {
             code: output.status.code(),
-            out: String::from_utf8_lossy(&output.stdout).into_owned(),
-            err: String::from_utf8_lossy(&output.stderr).into_owned(),
+            out: String::from_utf8_lossy_owned(output.stdout),
+            err: String::from_utf8_lossy_owned(output.stderr),
         }
     }
 

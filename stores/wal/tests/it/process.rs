@@ -50,7 +50,7 @@ fn with_few_descriptors(name: &str, work: fn(&Path)) -> Option<tempfile::TempDir
     let test = std::env::current_exe().unwrap();
     let ended =
         Process::new("sh").args(["-c", &script]).arg(test).env(DIR_VARIABLE, dir.path()).output().unwrap();
-    let out = String::from_utf8_lossy(&ended.stdout).into_owned() + &String::from_utf8_lossy(&ended.stderr);
+    let out = String::from_utf8_lossy_owned(ended.stdout) + &String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success() && out.contains("1 passed"), "{out}");
     Some(dir)
 }

@@ -135,7 +135,7 @@ fn run(checks: &str, behaviour: &str) -> (bool, String) {
         ("CONFORMANCE_HANG_SECONDS", "1"),
     ]);
     let output = child.output().unwrap();
-    (output.status.success(), String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned())
+    (output.status.success(), String::from_utf8_lossy_owned([output.stderr, output.stdout].concat()))
 }
 
 #[track_caller]

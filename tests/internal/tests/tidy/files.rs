@@ -55,7 +55,7 @@ fn git(directory: &Path, arguments: &[&str]) -> Option<String> {
         command.env_remove(name);
     }
     let output = command.current_dir(directory).args(arguments).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    output.status.success().then(|| String::from_utf8_lossy_owned(output.stdout))
 }
 
 /// The files under `directory`, except build output and the hidden files of other tools.

@@ -179,7 +179,7 @@ impl Process {
     ///
     /// The file cannot be read. It does not exist before the first start.
     pub fn read_log(&self) -> io::Result<String> {
-        Ok(String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned())
+        Ok(String::from_utf8_lossy_owned(std::fs::read(&self.log)?))
     }
 }
 

@@ -88,7 +88,7 @@ impl Program {
         let (mut passed, mut progress_at) = (0, Instant::now());
         let verdict = loop {
             let status = child.try_wait()?;
-            let output = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+            let output = String::from_utf8_lossy_owned(fs::read(&log)?);
             if let Some(test) = ended(&output, " ... FAILED").next() {
                 break Verdict::Failed(test.into());
             }

@@ -121,7 +121,7 @@ fn check_flag_rechecks_a_stored_history() {
     let valid = checked("a");
     assert!(valid.status.success() && String::from_utf8_lossy(&valid.stdout).starts_with("linearizable"));
     let stale = checked("b");
-    let text = String::from_utf8_lossy(&stale.stderr).into_owned();
+    let text = String::from_utf8_lossy_owned(stale.stderr);
     assert!(!stale.status.success() && text.contains("client 3: get → \"a\""), "{text}");
     std::fs::write(&file, "no history").unwrap();
     let malformed = Command::new(PROGRAM).arg("--check").arg(&file).output().unwrap();

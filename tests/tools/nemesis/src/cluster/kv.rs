@@ -134,5 +134,5 @@ fn write_outcome(result: Result<Response, ClientError>) -> Outcome<KvResponse> {
 }
 
 fn text(bytes: Vec<u8>) -> String {
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
