@@ -266,10 +266,7 @@ fn ordering(expression: &Expr) -> Option<Span> {
                 .then(|| op.span());
         }
         Expr::MethodCall(call) => &call.method,
-        Expr::Call(call) => match &*call.func {
-            Expr::Path(function) => &function.path.segments.last()?.ident,
-            _ => return None,
-        },
+        Expr::Call(call) if let Expr::Path(function) = &*call.func => &function.path.segments.last()?.ident,
         _ => return None,
     };
     ORDERINGS.contains(&function.to_string().as_str()).then(|| function.span())

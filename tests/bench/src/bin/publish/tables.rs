@@ -16,17 +16,15 @@ pub(crate) fn block(reports: &[Report], name: &str) -> Result<String, Failure> {
         "machine" => Ok(machine(&reports[0].run)),
         "headlines" => headlines(reports),
         _ if figures.is_empty() && name != "calls" => Err(format!("no figures are named {name}").into()),
-        _ => match reports.iter().find(|report| report.benchmark == name) {
-            Some(report) => {
-                let tables = if name == "calls" { calls::table(report)? } else { tables(report, &figures)? };
-                let mut text = format!("{tables}\n{}", provenance(report));
-                if machine(&report.run) != machine(&reports[0].run) {
-                    text += &format!("\n{}", machine(&report.run));
-                }
-                Ok(text)
+        _ if let Some(report) = reports.iter().find(|report| report.benchmark == name) => {
+            let tables = if name == "calls" { calls::table(report)? } else { tables(report, &figures)? };
+            let mut text = format!("{tables}\n{}", provenance(report));
+            if machine(&report.run) != machine(&reports[0].run) {
+                text += &format!("\n{}", machine(&report.run));
             }
-            None => Ok(UNMEASURED.into()),
-        },
+            Ok(text)
+        }
+        _ => Ok(UNMEASURED.into()),
     }
 }
 
