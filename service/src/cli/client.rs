@@ -49,7 +49,10 @@ impl<P: Program> ClientArgs<P> {
         let tls = self.tls.tls(&self.cluster, false)?;
         let options = ClientOptions { timeout: self.timeout, tls, ..ClientOptions::default() };
         let client = Admin::from(Connection::new(P::PROFILE, self.endpoints.concat(), options));
-        Ok(self.cluster_id.map(|id| client.with_cluster_id(id)).unwrap_or(client))
+        Ok(match self.cluster_id {
+            Some(id) => client.with_cluster_id(id),
+            None => client,
+        })
     }
 
     /// The program's own client of that cluster.

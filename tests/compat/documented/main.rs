@@ -2,7 +2,7 @@
 //!
 //! The files under `0fd09305` are copies from that release. If one stops compiling, fix the library, and do not edit the copy.
 
-#![allow(warnings, clippy::all, clippy::use_self, clippy::manual_let_else, reason = "frozen copies")]
+#![allow(warnings, clippy::all, clippy::use_self, clippy::pedantic, reason = "frozen copies")]
 
 // The programs import their libraries by these names.
 extern crate self as http_cluster;
