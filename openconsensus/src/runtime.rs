@@ -208,6 +208,7 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
     /// [Log time](crate::guide::reads#log-time) follows the wall clocks of a majority. With
     /// [leases](crate::Config::lease_clock_drift_ppm_max), a leader also drops its lease when this clock and
     /// [`now`](Self::now) disagree on the elapsed time.
+    #[expect(clippy::disallowed_methods, reason = "a runtime reads the system's clocks")]
     fn wall_clock(&self) -> SystemTime {
         SystemTime::now()
     }
@@ -253,6 +254,7 @@ impl AsyncRuntime for TokioRuntime {
     }
 
     /// The system's clock. If a test pauses or advances tokio's time, this follows.
+    #[expect(clippy::disallowed_methods, reason = "a runtime reads the system's clocks")]
     fn wall_clock(&self) -> SystemTime {
         let (wall, real, now) = (SystemTime::now(), Instant::now(), self.now());
         wall + now.saturating_duration_since(real) - real.saturating_duration_since(now)
@@ -296,6 +298,7 @@ impl AsyncRuntime for SmolRuntime {
         std::env::var("SMOL_THREADS").ok().and_then(|count| count.parse().ok()).unwrap_or(1).max(1)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a runtime reads the system's clocks")]
     fn now(&self) -> Instant {
         Instant::now()
     }

@@ -118,18 +118,10 @@ const PLANTED: &[(&str, Rule, &str, &[&str])] = &[
         &["fn f() { machine.make_durable() }", "fn f() { M::state_digest(machine) }"],
     ),
     (
-        "no system clock",
+        "unseeded randomness",
         runtime::is_deterministic,
         HOST,
-        &[
-            "use std::time::Instant as Moment; fn f() { Moment::now() }",
-            "fn f() { at.unwrap_or_else(Instant::now) }",
-            "fn f() { Instant::elapsed(&at) }",
-            "use std::thread::{sleep};",
-            "use std::collections::HashMap as Map;",
-            "fn f() { select! {} }",
-            "fn f() { fastrand::u8(..) }",
-        ],
+        &["use std::collections::HashMap as Map;", "fn f() { select! {} }", "fn f() { fastrand::u8(..) }"],
     ),
     (
         "names Send, Sync",

@@ -1,7 +1,8 @@
-//! Only the core's `runtime.rs` knows the system's clock, its randomness, the `Send` modes and tokio.
+//! Only the core's `runtime.rs` knows the system's randomness, the `Send` modes and tokio.
+//!
+//! Clippy checks the same for clocks: see `openconsensus/clippy.toml`.
 
 use crate::check::{Findings, check};
-use crate::imports::route;
 use crate::source::Source;
 use crate::tokens::Role;
 
@@ -10,7 +11,6 @@ fn is_restricted(source: &Source) -> bool {
 }
 
 pub(super) fn is_deterministic(source: &Source, found: &mut Findings) {
-    const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "::elapsed", "thread::sleep"];
     const RANDOM: &[&str] =
         &["HashMap", "HashSet", "RandomState", "thread_rng", "rand", "fastrand", "getrandom"];
     // The tests of codecs and digests must cover hash maps, whose order varies, and draw values from fixed seeds. The map of groups has no seed,
@@ -25,15 +25,6 @@ pub(super) fn is_deterministic(source: &Source, found: &mut Findings) {
     ];
     if !is_restricted(source) {
         return;
-    }
-    for mention in source.mentions_outside_tests() {
-        let is_elapsed = matches!(mention.role, Role::Method { .. }) && mention.name() == "elapsed";
-        if is_elapsed
-            || route(source, mention).iter().any(|path| CLOCKS.iter().any(|clock| path.ends_with(clock)))
-        {
-            found
-                .add(mention.line, format!("`{}`: the time comes from the runtime", mention.path.join("::")));
-        }
     }
     let may_hash = HASHING.iter().any(|file| source.path.ends_with(file));
     for mention in &source.tokens.mentions {
@@ -85,20 +76,12 @@ fn engine_and_driver_are_deterministic() {
     check(
         is_deterministic,
         &[
-            ("openconsensus/src/engine/timer.rs", "//! Timer.\nfn f() { let now = Instant::now(); }\n"),
-            ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { SystemTime::now() }\n"),
-            ("openconsensus/src/driver/alarm.rs", "//! Alarm.\nfn f() { begun.elapsed() }\n"),
             ("openconsensus/src/driver/responders.rs", "//! Pending.\nuse std::collections::HashMap;\n"),
             ("openconsensus/src/driver/worker.rs", "//! Core.\nfn f() { futures::select! {} }\n"),
             ("openconsensus/src/engine/timer.rs", "//! Timer.\nfn f() { rand::random() }\n"),
-            ("openconsensus/src/driver.rs", "//! Driver.\nfn f() { std::thread::sleep(d) }\n"),
         ],
         &[
             ("openconsensus/src/driver/worker.rs", "//! No select! here.\nfn f() { select_biased! {} }\n"),
-            (
-                "openconsensus/src/engine/timer.rs",
-                "//! Timer.\n#[cfg(test)]\nmod tests {\n fn f() { Instant::now() }\n}\n",
-            ),
             ("examples/kv/src/main.rs", "//! Kv.\nuse std::collections::HashMap;\n"),
         ],
     );
