@@ -163,18 +163,14 @@ use_clippy_target() {
   export CARGO_TARGET_DIR=$PWD/target/clippy
 }
 
-# Fails if clippy warns of the workspace's targets that the arguments select.
+# Fails if clippy or Cargo warns of the workspace's targets that the arguments select.
 lint() {
-  if ! builds_with_clippy; then
-    cargo clippy --workspace "$@" -- -D warnings
-    return
+  # Unlike `-D warnings`, this also judges the targets that are already built, and does not rebuild them.
+  if builds_with_clippy; then
+    CARGO_BUILD_WARNINGS=deny LINT_ONLY=1 cargo build --workspace --keep-going "$@"
+  else
+    CARGO_BUILD_WARNINGS=deny cargo clippy --workspace --keep-going "$@"
   fi
-  # Cargo repeats the warnings of the targets that are already built. `-D warnings` would have kept their tests from running.
-  LINT_ONLY=1 cargo build --workspace --keep-going "$@" --message-format json | python3 -c '
-import json, sys
-records = map(json.loads, sys.stdin)
-warnings = {record["message"]["rendered"] for record in records if record["reason"] == "compiler-message"}
-sys.exit("".join(sorted(warnings)) or 0)'
 }
 
 # Creates the target directory $1 for the linters or another source tree, with the third-party crates that are already compiled.
