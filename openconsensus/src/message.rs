@@ -33,6 +33,9 @@ pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, S
 pub use transfer::{TransferRejection, TransferStatus};
 pub use write::{WriteRejection, WriteResult};
 
+/// Marks the id of an `IdentityRequest` to a node that is or was a member. The other bits are 0, or the index of a sole voter's membership.
+pub(crate) const QUERY: u64 = 1 << 63;
+
 /// A message between two nodes. The network knows its sender and receiver.
 ///
 /// Its [byte form](crate::ByteForm) and its serde form are versioned. In the byte form, a node ignores the messages and fields that a
@@ -279,7 +282,7 @@ pub enum Body<C: TypeConfig> {
     Speed(Speed),
     /// Requests the identity of a node, which may belong to any cluster or none. On a host, it is the invitation that opens the node.
     IdentityRequest {
-        /// The request id, echoed in the response.
+        /// The request id, echoed in the response. If its highest bit is set, the request invites no node.
         request_id: u64,
         /// The deployment of the sender's host, or [`DeploymentId::NONE`].
         deployment: DeploymentId,

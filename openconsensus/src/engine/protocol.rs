@@ -33,6 +33,7 @@ mod zones;
 
 pub(crate) use replication::credit::CatchUpBytes;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::config::{RECONNECT_DELAY, ValidConfig};
@@ -112,6 +113,8 @@ pub struct Engine<C: TypeConfig> {
     removal: Removal,
     /// The latest leader that has shown its store, because the membership records its id as that of a former member.
     returned_leader: Option<Box<(C::NodeId, StoreId)>>,
+    /// The peers of a node that has started as the only voter, until they [accept its membership](old_copy).
+    unconfirmed_peers: BTreeSet<C::NodeId>,
     former_members: FormerMembers<C>,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
@@ -176,6 +179,7 @@ fingerprint! { Engine<C> {
     value: store, term, claimed_by, promise_ms, contradicted_at, superseded_by, diverged_at, disputed_at,
         last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
+    node_set: unconfirmed_peers;
     deadline: pause_yields_at;
     part: role, log, writes, snapshots, compaction, timers, quiescence, policy;
     parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
@@ -283,6 +287,7 @@ impl<C: TypeConfig> Engine<C> {
             awaited_transfers: Vec::new(),
             removal: Removal::default(),
             returned_leader: None,
+            unconfirmed_peers: BTreeSet::new(),
             former_members: FormerMembers::default(),
             joining: None,
             claim: None,
@@ -340,6 +345,9 @@ impl<C: TypeConfig> Engine<C> {
         self.restart_election_timer(now);
         if is_split_off {
             self.start_first_term(now);
+        } else if self.is_sole_voter() {
+            self.unconfirmed_peers = self.log.membership().nodes().keys().copied().collect();
+            self.unconfirmed_peers.remove(&self.id);
         }
         self.set_start_wait(now, self.config.start_wait(RECONNECT_DELAY));
         self.recover_claim(now);

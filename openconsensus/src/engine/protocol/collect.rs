@@ -89,6 +89,9 @@ impl<C: TypeConfig> Engine<C> {
                 self.derive_effects(now, effects);
             }
             self.dirty = Dirty::Nothing;
+            if !self.unconfirmed_peers.is_empty() {
+                self.ask_unconfirmed_peers();
+            }
             self.address_messages();
             self.check_step(now, before);
             self.check_now();

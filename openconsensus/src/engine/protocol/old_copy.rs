@@ -5,6 +5,10 @@
 //! uncommitted entry proves nothing: it may be that of a leader which has just removed itself.
 //!
 //! A removed node proves nothing either, because it may be the old copy. A member tells it of its removal, which is such an entry.
+//!
+//! A copy that has served may have used the cluster's terms again, so that a member cannot tell its entries from the real ones. So a
+//! node that starts as the only voter leads a peer only after that peer has responded to a [query](crate::message::QUERY) with the index of its
+//! membership. A peer that has committed a later membership responds only with the news of a removal.
 
 use std::time::Instant;
 
@@ -12,10 +16,29 @@ use crate::engine::Engine;
 use crate::engine::protocol::membership::former::may_have_forgotten;
 use crate::engine::protocol::membership::join::identity_request;
 use crate::error::{Fatal, history_conflict};
-use crate::message::{AppendResult, Body, Message, Quiesce};
-use crate::types::{LogId, Term, TypeConfig};
+use crate::message::{AppendResult, Body, Message, QUERY, Quiesce};
+use crate::types::{ClusterId, LogId, Term, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
+    /// Replaces the leader's messages to unconfirmed peers by queries.
+    #[cold]
+    pub(super) fn ask_unconfirmed_peers(&mut self) {
+        let (is_sole_voter, at) = (self.is_sole_voter(), self.log.membership_at());
+        self.unconfirmed_peers.retain(|id| is_sole_voter && at.membership.is_member(*id));
+        for (peer, message) in &mut self.effects.messages {
+            if self.unconfirmed_peers.contains(peer) && message.body.rules().is_from_leader() {
+                message.body = identity_request(QUERY | at.log_id.index);
+            }
+        }
+    }
+
+    /// Whether `request_id` is that of a query from a node of `cluster` whose membership this node has seen replaced.
+    pub(super) fn is_query_of_old_copy(&self, request_id: u64, cluster: ClusterId) -> bool {
+        let committed = self.log.committed_membership();
+        cluster == committed.membership.cluster()
+            && (QUERY + 1..QUERY | committed.log_id.index).contains(&request_id)
+    }
+
     /// Whether the committed membership has removed `leader`, which then learns that. A leader that removes itself may finish its term.
     ///
     /// The id may have returned with another store while this node lagged. A message does not name its sender's store, so this node asks.
@@ -34,7 +57,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.notify_if_removed(leader, None);
         let stale = Body::AppendResponse { result: AppendResult::StaleTerm };
-        self.send(leader, if term < self.term { stale } else { identity_request(0) });
+        self.send(leader, if term < self.term { stale } else { identity_request(QUERY) });
         true
     }
 
@@ -46,6 +69,9 @@ impl<C: TypeConfig> Engine<C> {
         }
         let committed = match &message.body {
             Body::Heartbeat { commit, .. } | Body::Commit { commit } => *commit,
+            Body::Removed { membership, .. } if self.log.membership_at().log_id.index < membership.index => {
+                return self.is_sole_voter().then_some(*membership);
+            }
             Body::Removed { membership, .. } => *membership,
             Body::Quiesce(Quiesce::Request { last, .. }) => *last,
             // A follower stops for this too.

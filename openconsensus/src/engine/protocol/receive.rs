@@ -21,6 +21,11 @@ impl<C: TypeConfig> Engine<C> {
         }
         let rules = message.body.rules();
         match message.body {
+            Body::IdentityRequest { request_id, .. }
+                if self.is_query_of_old_copy(request_id, message.recipient.cluster) =>
+            {
+                return self.notify_if_removed(from, None);
+            }
             // Any node handles these, whatever the sender's cluster.
             Body::IdentityRequest { request_id, .. } => {
                 return self.on_identity_request(now, from, request_id, message.recipient);

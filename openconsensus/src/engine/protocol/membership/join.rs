@@ -14,7 +14,7 @@ use crate::engine::protocol::leader::Requester;
 use crate::engine::timer::Timer;
 use crate::engine::{Engine, Fingerprint, Fingerprinted, Reply, RequestId, millis};
 use crate::error::{ChangeMembershipError, Fatal, InitializeError, JoinError};
-use crate::message::{Body, VoterClock};
+use crate::message::{Body, QUERY, VoterClock};
 use crate::types::{
     ClusterId, DeploymentId, Entry, LogId, Membership, MembershipChange, NodeIdentity, Payload, Recipient,
     StoreId, TypeConfig,
@@ -278,8 +278,10 @@ impl<C: TypeConfig> Engine<C> {
     ) {
         let is_match = |joining: &&mut Joining<C>| Some(joining.id) == request_id;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
-            if request_id == Some(0) {
+            if request_id == Some(QUERY) {
                 self.returned_leader = Some(Box::new((from, who.store)));
+            } else if Some(QUERY) < request_id {
+                self.unconfirmed_peers.remove(&from);
             }
             return self.check_peer_identity(from, who, request_id.is_none());
         };

@@ -31,7 +31,7 @@ enum Accident {
 #[test]
 fn histories_that_reach_each_other_never_both_serve() {
     use Accident::*;
-    for_seeds("cargo test -p openconsensus-internal-tests --test driver one_history", 20, |sim| {
+    for_seeds("cargo test -p openconsensus-internal-tests --test driver one_history", 30, |sim| {
         sim.run(async {
             let random = &mut sim.world().generator();
             let (mode, size) = (BOTH_MODES[random.usize(..2)], random.u64(3..=5));
@@ -128,7 +128,7 @@ async fn restart(fleet: &Fleet, machine: u64) {
 
 /// Restarts the machines, which their peers then take up to a second to reach.
 async fn restart_with_backoff(fleet: &Fleet, random: &mut fastrand::Rng, machines: &[u64]) {
-    let downtime_ms_max = [100, 2000, 10_000][random.usize(..3)];
+    let downtime_ms_max = [100, 2000, 30_000][random.usize(..3)];
     fleet.world.let_pass(ms(random.u64(..downtime_ms_max))).await;
     let (world, until) = (fleet.world.clone(), fleet.world.elapsed() + ms(random.u64(..=1000)));
     let late = BTreeSet::from_iter(machines.iter().copied());
@@ -193,10 +193,8 @@ async fn repeat_addition(fleet: &Fleet, random: &mut fastrand::Rng, size: u64) -
 async fn start_old_copy(fleet: &Fleet, random: &mut fastrand::Rng, size: u64) -> Option<u64> {
     fleet.allow_several_histories();
     let (founder, is_removed) = (fleet.bootstrap(GROUP, &[1]).await, random.bool());
-    // A copy that is not called must know a member. One that has served, and is still a voter, can pass for the leader with a
-    // member that it knows: if both have used the same terms, that member has no evidence.
-    let is_late = random.bool();
-    if is_removed || !is_late && random.bool() {
+    // A copy that is not called must know a member.
+    if is_removed || random.bool() {
         fleet.open(GROUP, 2).await;
         founder.add_learner(2, 0, Some(10 * TIMEOUT)).await.unwrap();
     }
@@ -208,7 +206,7 @@ async fn start_old_copy(fleet: &Fleet, random: &mut fastrand::Rng, size: u64) ->
     fleet.wipe(1);
     fleet.disks[&1].replica(GROUP, 1).count.install(state);
     fleet.disks[&1].lock().replicas.get_mut(&GROUP).unwrap().log = log;
-    if !is_late {
+    if random.bool() {
         restart_with_backoff(fleet, random, &[1]).await;
     } else {
         // The copy serves while it is cut off, and each start raises its term.
