@@ -113,7 +113,7 @@ pub async fn restore<S: Store>(
 
 /// Creates a cluster from a backup. Its node gets `id`, or a random one.
 ///
-/// It fences the nodes of the backup's cluster that call it under its id, and those at its own
+/// It fences the nodes of the backup's cluster that call it, and those at its own
 /// [expected addresses](crate::NodeBuilder::peers) if its node is one of them.
 ///
 /// # Errors

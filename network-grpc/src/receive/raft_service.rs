@@ -121,11 +121,17 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
     /// Validates the handshake and registers the peer.
     fn accept_peer(
         &self,
-        hello: Option<Hello>,
+        mut hello: Option<Hello>,
         metadata: &MetadataMap,
         connection: &Extensions,
     ) -> Result<Arc<Routes<C>>, Status> {
         let shared = &self.inner.shared;
+        if let Some(Hello { recipient_id, .. }) = &mut hello
+            && *recipient_id != shared.local.id.to_string()
+            && self.inner.receiver().is_ok_and(|receiver| receiver.takes_calls_for(recipient_id))
+        {
+            *recipient_id = shared.local.id.to_string();
+        }
         let of_this_cluster = hello.as_ref().filter(|hello| hello.cluster == shared.local.config.cluster);
         let recipient = of_this_cluster.map(|hello| hello.recipient_id.clone());
         let handshake = || {

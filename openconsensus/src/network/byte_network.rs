@@ -263,7 +263,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         if receiver.has_stopped() {
             return Err(not_connected("the node has stopped"));
         }
-        if let Some(reason) = self.client.objection(&header).map_err(CodecError::into_unsupported)? {
+        let objection = self.client.objection(&header, |to| receiver.takes_calls_for(&to.to_string()));
+        if let Some(reason) = objection.map_err(CodecError::into_unsupported)? {
             let wanted =
                 K::decode_node_id(header.to.clone()).ok().filter(|_| header.cluster == self.client.cluster);
             let wrong_id = wanted.and_then(|id| receiver.on_call_rejected(self.client.id, &id.to_string()));

@@ -47,6 +47,17 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         Vec::new()
     }
 
+    /// Whether the network must deliver calls for `wanted`, which is not its id. A restored node may have taken the address of an
+    /// ancestor's member under another id, and [fences](crate::guide::failures#fencing) the callers.
+    #[doc(hidden)]
+    fn takes_calls_for(&self, wanted: &str) -> bool {
+        let [(0, node)] = &self.local_nodes()[..] else { return false };
+        let membership = &node.metrics().latest().membership.membership;
+        !membership.ancestors().is_empty()
+            && membership.is_member(node.id())
+            && membership.nodes().keys().all(|id| C::host(*id).to_string() != wanted)
+    }
+
     /// Reports that the network has rejected a call to `wanted` under this cluster's name. Returns a better error if that node is here,
     /// although its network has another id, `network`.
     #[doc(hidden)]

@@ -27,7 +27,7 @@ use crate::process::outcome::{Failure, Result};
 
 /// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for each ancestor.
 pub(crate) const TARGETS: &str = "fence-targets";
-/// The address in a line that only names an ancestor. It never resolves (RFC 2606), so 0.1.3 reads the line and fences nothing.
+/// The address in a line that only names an ancestor. It never resolves (RFC 2606).
 pub(crate) const NO_ADDRESS: &str = "restored.invalid:1";
 /// In a fenced node's data directory: the successor's cluster id.
 pub(crate) const MARKER: &str = "fenced";

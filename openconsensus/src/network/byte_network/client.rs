@@ -120,7 +120,11 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
     }
 
     /// Why this node rejects a sender, in words for that sender's log.
-    pub(super) fn objection(&self, header: &Header) -> Result<Option<String>, CodecError> {
+    pub(super) fn objection(
+        &self,
+        header: &Header,
+        takes_calls_for: impl FnOnce(C::NodeId) -> bool,
+    ) -> Result<Option<String>, CodecError> {
         let (Self { cluster, id, .. }, text) = (self, String::from_utf8_lossy);
         if header.cluster != *cluster {
             return Ok(Some(format!("it belongs to cluster {cluster:?}, not {:?}", text(&header.cluster))));
@@ -129,7 +133,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
             return Ok(Some(format!("it has codec {}, not {}", K::NAME, text(&header.codec))));
         }
         let to = K::decode_node_id(header.to.clone())?;
-        if to != *id && to != C::host(*id) {
+        if to != *id && to != C::host(*id) && !takes_calls_for(to) {
             return Ok(Some(format!("node {id} is at this address, not node {to}")));
         }
         if header.schema == self.names.1 {
@@ -208,7 +212,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
 
     /// Checks the sender of replies as that of a call, and that it is `peer`. Returns its id.
     fn check_replies(&self, peer: C::NodeId, header: &Header) -> Result<C::NodeId, NetworkError> {
-        if let Some(reason) = self.objection(header).map_err(aborted)? {
+        if let Some(reason) = self.objection(header, |_| false).map_err(aborted)? {
             return Err(refused(format!("this node rejects the response: {reason}")));
         }
         match K::decode_node_id(header.from.clone()).map_err(aborted)? {

@@ -20,7 +20,7 @@ pub(crate) struct CheckFile {
     /// The id of the new cluster.
     pub(crate) cluster_id: String,
     /// The addresses of the old cluster's members, which this node asks whether it has taken the address of one.
-    /// A node that has joined has only [`NO_ADDRESS`] here, which every release skips.
+    /// A node that has joined has only [`NO_ADDRESS`] here.
     pub(crate) former_members: Vec<String>,
     pub(crate) last_check: Check,
 }

@@ -1,7 +1,5 @@
 //! The file `fence-history`, with what a node has learnt of other clusters. It is not part of `fence-check`,
-//! because a release before 0.1.7 does not start with a later version of that file.
-//!
-//! If it exists without `fence-check`, an operator has waived the check.
+//! because it must outlast that file: an operator waives the check by deleting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -10,6 +10,7 @@ mod churn;
 mod durable_stores;
 mod embedded;
 mod failover;
+mod fencing;
 mod foreign_nodes;
 mod grpc;
 mod host_networks;

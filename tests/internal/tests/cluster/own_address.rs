@@ -22,10 +22,10 @@ const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
 const PLACEHOLDERS: [&str; 3] = ["", HANGS, "at-2"];
 const HANGS: &str = "hangs";
 
-type Network = ByteNetwork<Kv, PostcardCodec>;
+pub(crate) type Network = ByteNetwork<Kv, PostcardCodec>;
 
 #[derive(Clone, Default)]
-struct Wire {
+pub(crate) struct Wire {
     servers: Arc<Mutex<BTreeMap<String, Network>>>,
     /// The address of each call.
     calls: Arc<Mutex<Vec<String>>>,
@@ -44,7 +44,7 @@ impl ByteTransport<Kv> for Wire {
 
 impl Wire {
     /// The network of `id`, which serves at `address` and was given the address `given`.
-    fn network(&self, id: u64, address: &str, given: &str) -> Network {
+    pub(crate) fn network(&self, id: u64, address: &str, given: &str) -> Network {
         let network = Network::new(TokioRuntime, self.clone(), "test", id, given.into());
         let _previous = self.servers.lock().unwrap().insert(address.into(), network.clone());
         network
