@@ -429,13 +429,15 @@ impl<C, K: ?Sized> Field<C, K> for Vec<u8> {
     }
 }
 
-impl<C: TypeConfig, K: EntryCodec<C> + ?Sized, const N: usize> Field<C, K> for [u32; N] {
+impl<C: TypeConfig, K: EntryCodec<C> + ?Sized, T: Field<C, K> + Copy + Default, const N: usize> Field<C, K>
+    for [T; N]
+{
     fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         self.iter().try_for_each(|number| Field::<C, K>::put(number, out))
     }
 
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError> {
-        let mut numbers = [0; N];
+        let mut numbers = [T::default(); N];
         for number in &mut numbers {
             *number = Field::<C, K>::take(bytes)?;
         }

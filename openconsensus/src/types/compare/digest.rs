@@ -21,7 +21,7 @@ pub struct StateDigest {
 /// A Bloom filter of the structs in a [`StateDigest`], each by its name and those of its fields. It is empty for a digest of bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Layouts(pub [u32; 32]);
+pub struct Layouts(pub [u64; 32]);
 
 impl Layouts {
     /// Whether different digests prove different states. If a build has changed a struct, each of two equal states has a layout that the

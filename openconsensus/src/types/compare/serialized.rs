@@ -112,12 +112,12 @@ impl<'b> Digester<'b> {
         self.layout = name.bytes().chain([0xff]).fold(self.layout, mix);
     }
 
-    /// Sets eight bits. With 50 kinds of structs in a state, the filter then overlooks one change in 4,000.
+    /// Sets eight bits. With 100 kinds of structs in a state, the filter then overlooks one change in 4,000.
     fn note_layout(&mut self) {
         let mut hash = self.layout;
         for _ in 0..8 {
             hash = (hash ^ hash >> 32).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            self.layouts.0[(hash >> 59) as usize] |= 1 << (hash >> 54 & 31);
+            self.layouts.0[(hash >> 59) as usize] |= 1 << (hash >> 53 & 63);
         }
     }
 

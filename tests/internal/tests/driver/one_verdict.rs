@@ -318,6 +318,25 @@ fn a_verdict_is_found_and_kept_and_spares_correct_programs() {
 }
 
 #[test]
+fn member_that_has_missed_a_dispute_is_compared_when_it_returns() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let disks = Disks::new(&sim);
+        let cluster = SimCluster::of_voters(&sim, 3, options(Some(0)), disks.clone()).await;
+        let led = cluster.leader().await;
+        disks.facts.lock().unwrap().extras = [(1, 1), (2, 2), (3, 3)].into();
+        cluster.kill(led % 3 + 1);
+        cluster.raft(led).compare_replicas(Duration::from_mins(1)).await.unwrap();
+        sim.world().let_pass(Duration::from_secs(31)).await;
+        let scans = disks.facts.lock().unwrap().scans.len();
+        cluster.repair().await;
+        Verdict::Disputed { led }.check(&cluster, "after the return").await;
+        sim.world().let_pass(Duration::from_secs(31)).await;
+        assert_eq!(disks.facts.lock().unwrap().scans.len(), scans + 3, "one more comparison");
+    });
+}
+
+#[test]
 fn digests_of_values_are_compared_hourly_by_default() {
     let sim = Sim::new(1);
     sim.run(async {

@@ -282,7 +282,7 @@ impl<C: TypeConfig> Values<'_, C> {
                 number: self.number(),
                 schema: self.number() as u32,
                 status,
-                layouts: Layouts(std::array::from_fn(|_| self.bits() as u32)).into(),
+                layouts: Layouts(std::array::from_fn(|_| self.bits())).into(),
             }));
         }
         bodies

@@ -19,6 +19,9 @@ use crate::types::TypeConfig;
 /// How long members may take to catch up and compute their digests, unless the interval is longer.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The interval while a member serves that has missed a comparison without a majority.
+const INTERVAL_IN_DISPUTE: Duration = Duration::from_secs(30);
+
 impl<C: TypeConfig> Replica<C> {
     /// Bytes can differ although values are equal, so only a digest of values has a default.
     #[inline]
@@ -40,7 +43,11 @@ impl<C: TypeConfig> Replica<C> {
     /// would prevent every comparison.
     #[inline]
     pub(super) fn poll_interval(&mut self, now: Instant) -> Option<Instant> {
-        let interval = self.compare_interval();
+        let mut interval = self.compare_interval();
+        if self.engine.has_peer_outside_dispute(now) {
+            interval = Some(interval.map_or(INTERVAL_IN_DISPUTE, |it| it.min(INTERVAL_IN_DISPUTE)));
+            self.uncompared_since.get_or_insert(now);
+        }
         let due = self.uncompared_since.zip(interval).map(|(since, interval)| since + interval);
         let (is_due, state) = (due.is_some_and(|due| due <= now), self.comparisons.as_deref());
         let is_wanted = is_due && self.leads_others() && state.is_none_or(|it| it.calls.is_empty());
