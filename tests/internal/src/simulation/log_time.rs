@@ -22,6 +22,7 @@ use crate::engines::Test;
 /// What an unset wall clock shows at the start of a run.
 const START_MS: i64 = 1_800_000_000_000;
 const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 /// Timestamps and readings of the wall clock are rounded down to milliseconds.
 const ROUNDING_MS: i64 = 2;
 /// The most by which changes of leader may shorten a lease.
@@ -200,7 +201,7 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
     converge(plan, planner, world);
     let before_ms = write(plan, planner, world);
     for node in plan.ids() {
-        planner.run_now(world, EventKind::SetWallClock { node, offset_ms: 365 * 24 * HOUR_MS });
+        planner.run_now(world, EventKind::SetWallClock { node, offset_ms: YEAR_MS });
         write(plan, planner, world);
     }
     // A host tells its quiesced nodes of a step.
@@ -215,6 +216,20 @@ pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World)
         change_ms.abs() <= CUT_MAX_MS,
         "steps of all clocks and a restart move log time by {change_ms} ms"
     );
+    check_fast_winner(plan, planner, world);
+}
+
+/// Sets the clock of a follower further ahead, and transfers leadership to it. Log time must not jump.
+fn check_fast_winner(plan: &Plan, planner: &mut Planner, world: &mut World) {
+    let before_ms = write(plan, planner, world);
+    let Some(leader) = world.leader() else { return };
+    let voters = world.nodes[&leader].engine().membership().voters();
+    let Some(node) = voters.iter().copied().find(|id| *id != leader) else { return };
+    planner.run_now(world, EventKind::SetWallClock { node, offset_ms: YEAR_MS + HOUR_MS });
+    planner.run_now(world, EventKind::Transfer { node: leader, target: Some(node) });
+    advance(planner, world, world.now_us + plan.election_us);
+    let cut_ms = write(plan, planner, world) - before_ms;
+    assert!(cut_ms <= CUT_MAX_MS, "the clock of node {node} alone cuts leases by {cut_ms} ms");
 }
 
 /// Commits a command, and returns its offset.
