@@ -31,7 +31,6 @@ mod commands;
 pub(crate) mod compare;
 
 pub use codec_error::CodecError;
-pub(crate) use codec_error::LOST_ZONES;
 pub(crate) use collect::inserted;
 pub(crate) use commands::IntoIter;
 pub use commands::{Commands, Condition};

@@ -7,8 +7,8 @@
 use std::fmt;
 
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess,
-    Visitor,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, Expected, MapAccess, SeqAccess,
+    Unexpected, VariantAccess, Visitor,
 };
 
 use super::notes::{Nil, Notes};
@@ -80,6 +80,28 @@ impl<E: Error> Error for Aligned<E> {
     fn custom<T: fmt::Display>(message: T) -> Self {
         Self(E::custom(message))
     }
+
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self(E::invalid_type(without_value(found), expected))
+    }
+
+    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self(E::invalid_value(without_value(found), expected))
+    }
+}
+
+/// serde quotes an unexpected value, as in `invalid type: string "a", expected u64`. That is the user's data, and nodes log the error.
+fn without_value(found: Unexpected<'_>) -> Unexpected<'_> {
+    Unexpected::Other(match found {
+        Unexpected::Bool(_) => "boolean",
+        Unexpected::Unsigned(_) | Unexpected::Signed(_) => "integer",
+        Unexpected::Float(_) => "floating point",
+        Unexpected::Char(_) => "character",
+        Unexpected::Str(_) => "string",
+        // serde puts a 128-bit integer into this text.
+        Unexpected::Other(_) => "value",
+        _ => return found,
+    })
 }
 
 macro_rules! forward_deserialize {
@@ -135,7 +157,7 @@ macro_rules! forward_visit {
     ($($method:ident($type:ty))*) => {$(
         #[inline]
         fn $method<E: Error>(self, value: $type) -> Result<V::Value, E> {
-            self.inner.$method(value)
+            self.inner.$method(value).map_err(Aligned::into_inner)
         }
     )*};
 }
@@ -159,7 +181,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
     #[inline]
     fn visit_borrowed_str<E: Error>(self, value: &'de str) -> Result<V::Value, E> {
         self.notes.inspect(|notes| notes.read_text(value));
-        self.inner.visit_borrowed_str(value)
+        self.inner.visit_borrowed_str(value).map_err(Aligned::into_inner)
     }
 
     #[inline]

@@ -41,6 +41,7 @@ impl<'a> Walk<'a> {
             !stored.is_empty()
                 && stored != kept
                 && (suspects(&stored, &kept).any(|suspect| self.probe(suspect))
+                    && !is_converted(&stored, &kept, kind)
                     || paths_below([stored, kept], kind).into_iter().any(|path| self.compare(path)))
         };
         [Kind::Array, Kind::Map].into_iter().any(has_loss)
@@ -57,6 +58,14 @@ impl<'a> Walk<'a> {
             && digest(2) == Some(self.kept)
             && digest(0).is_some_and(|empty| empty != self.kept)
     }
+}
+
+/// Whether a kept map has a value that no stored one has. A migration may read a struct as a map, and merge its fields.
+fn is_converted(stored: &[Raw<'_>], kept: &[Raw<'_>], kind: Kind) -> bool {
+    let values = |maps: &[Raw<'_>]| {
+        BTreeSet::from_iter(maps.iter().flat_map(|map| map.entries()).map(|it| it.1.digest()))
+    };
+    kind == Kind::Map && !values(kept).is_subset(&values(stored))
 }
 
 /// The collections of `stored` that may have become shorter.

@@ -22,7 +22,7 @@ pub struct MessagePackOptions {
     /// What decoding does with a field that the type does not know.
     pub unknown_fields: UnknownFields,
     /// Whether a set or map may drop items that it takes for duplicates. The default is `false`. Set it for a client's request, but not
-    /// for stored data.
+    /// for stored data. Errors then omit their advice for the author of the type.
     pub drops_duplicates: bool,
 }
 
@@ -164,10 +164,14 @@ impl MessagePackOptions {
         if let Some(advice) = advice
             && let Some(name) = fields::find_dropped(stored, kept, notes, self.unknown_fields, &recode)
         {
-            return Err(CodecError(format!(
-                "this program would drop the field or key `{name}`; {advice}a renamed field needs `serde(rename)` or `serde(alias)`, \
-                 and a removed one the type `RemovedField`"
-            )));
+            let mut error = format!("this program would drop the field or key `{name}`");
+            // The sender of a request cannot change the type.
+            if !self.drops_duplicates {
+                error += &format!(
+                    "; {advice}a renamed field needs `serde(rename)` or `serde(alias)`, and a removed one the type `RemovedField`"
+                );
+            }
+            return Err(CodecError(error));
         }
         if !self.drops_duplicates && items::are_dropped(stored, kept, &recode) {
             return Err(CodecError(
@@ -208,25 +212,10 @@ pub(super) fn read<T: DeserializeOwned>(
 ) -> Result<T, CodecError> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
     deserializer.set_max_depth(usize::MAX);
-    let value = depth::deserialize(&mut deserializer, levels, notes).map_err(|error| {
-        let is_wide = error.to_string().contains("128 is not supported");
-        let advice =
-            if is_wide { " under `tag`, `untagged` or `flatten`: serde cannot buffer it" } else { "" };
-        CodecError(format!("{}{advice}", without_value(&error.to_string())))
-    })?;
+    let value = depth::deserialize(&mut deserializer, levels, notes).map_err(CodecError::new)?;
     match bool::deserialize(&mut deserializer) {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
         Ok(_) | Err(_) => Err(CodecError("bytes are left over after the value".into())),
-    }
-}
-
-/// serde quotes an unexpected value, as in `invalid type: string "a", expected u64`. That is the user's data, and nodes log the error.
-fn without_value(error: &str) -> String {
-    let quoting = ["invalid type: ", "invalid value: "].iter().find_map(|start| error.find(start));
-    let value = quoting.and_then(|start| Some(start + error[start..].find(['"', '`'])?));
-    match (value, error.rfind(", expected ")) {
-        (Some(start), Some(end)) if start < end => format!("{}{}", error[..start].trim_end(), &error[end..]),
-        _ => error.to_owned(),
     }
 }
 

@@ -374,7 +374,7 @@ fn a_buffered_128_bit_integer_is_rejected_with_the_cause() {
     }
     config!(Wides, Wide, ());
     let error = guarded::<Wides, MessagePackCodec>(Wide::Only { number: 1 }).unwrap_err();
-    assert!(error.0.contains("u128 is not supported under `tag`, `untagged` or `flatten`"), "{error}");
+    assert!(error.0.contains("u128 is not supported"), "{error}");
 }
 
 /// Field names are part of the format, also the private ones of `Membership`.

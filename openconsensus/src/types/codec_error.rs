@@ -3,9 +3,6 @@
 use std::fmt::Display;
 use std::io;
 
-/// The error of a membership whose zones a codec has dropped. Serde passes on only the text, so recovery looks for it.
-pub(crate) const LOST_ZONES: &str = "the Raft membership has lost its field `zones`";
-
 /// A value could not be encoded, or bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

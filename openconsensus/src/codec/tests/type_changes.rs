@@ -543,6 +543,10 @@ fn a_struct_that_is_migrated_as_json_is_not_taken_for_a_map() {
         struct Person {
             name: String,
         }
+        #[serde(from = "Value")]
+        struct Lenient {
+            name: String,
+        }
     }
     impl TryFrom<Value> for Person {
         type Error = &'static str;
@@ -552,5 +556,12 @@ fn a_struct_that_is_migrated_as_json_is_not_taken_for_a_map() {
             Ok(Self { name: [part("first")?, part("last")?].join(" ") })
         }
     }
-    assert_eq!(read!(Person, json!({ "first": "a", "last": "b" }), 1), Ok(Person { name: "a b".into() }));
+    impl From<Value> for Lenient {
+        fn from(old: Value) -> Self {
+            Self { name: ["first", "last"].map(|key| old[key].as_str().unwrap_or_default()).join(" ") }
+        }
+    }
+    let old = json!({ "first": "a", "last": "b" });
+    assert_eq!(read!(Person, old, 1), Ok(Person { name: "a b".into() }));
+    assert_eq!(read!(Lenient, old, 1), Ok(Lenient { name: "a b".into() }));
 }

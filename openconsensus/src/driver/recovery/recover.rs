@@ -16,7 +16,7 @@ use crate::error::StartError;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use crate::sync::clock::Clock;
-use crate::types::{Index, LOST_ZONES, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
+use crate::types::{Index, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
 
 use super::foreign_snapshot;
 
@@ -421,12 +421,6 @@ pub(crate) fn corruption(what: String) -> StartError {
 /// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating system error
 /// of the same kind does not count: it means that the file system lacks a call.
 fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
-    // Only a membership that had zones when it was encoded fails like this. Stores wrap serde's error in any kind and type.
-    if error.to_string().contains(LOST_ZONES) {
-        return Some(StartError::Incompatible(format!(
-            "{what}: {error}. The disk is not at fault: the codec drops that field. Keep the data, and correct the codec"
-        )));
-    }
     let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
     is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))
 }

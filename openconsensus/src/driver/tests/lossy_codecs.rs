@@ -1,17 +1,15 @@
 //! Codecs that drop fields of a membership.
 
 use std::cell::{Cell, RefCell};
-use std::io;
 
 use futures::executor::block_on;
 
 use super::*;
-use crate::driver::recovery::recover::log_error;
 use crate::testing::Plain;
 use crate::unstable::MembershipFields;
 use crate::{
-    CodecError, CommandGuard, EntryCodec, MembershipAt, MembershipChange, Snapshot, StartError,
-    recover_cluster, restore_cluster,
+    CodecError, CommandGuard, EntryCodec, MembershipAt, MembershipChange, Snapshot, recover_cluster,
+    restore_cluster,
 };
 
 type Loss = fn(&mut MembershipFields<U64>);
@@ -215,18 +213,6 @@ fn start_without_store_ids_blames_the_codec_until_the_cluster_is_recovered() {
         block_on(recover_cluster(1, (), runtime, log.clone(), machine.clone())).unwrap();
         Node::start_with(Config::default(), &log, &machine).elect();
     }
-}
-
-#[test]
-fn missing_zones_are_not_reported_as_corruption() {
-    let failure = |text| log_error("reading")(io::Error::new(io::ErrorKind::InvalidData, text));
-    assert!(
-        matches!(failure("missing field `zones`"), StartError::LogStorage(_)),
-        "a field of the application"
-    );
-    let error = failure(crate::types::LOST_ZONES);
-    assert!(matches!(error, StartError::Incompatible(_)), "{error}");
-    assert_blames(error, "zones");
 }
 
 /// A leader of term 2 may have recovered its cluster from a log without ids.

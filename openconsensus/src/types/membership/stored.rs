@@ -117,7 +117,12 @@ where
             Some(StoredZones { cluster, members, commit }) => {
                 (cluster, Some(Box::new(Zones { members, commit })))
             }
-            None if cluster == FORMAT_2 => return Err(Error::custom(super::super::codec_error::LOST_ZONES)),
+            None if cluster == FORMAT_2 => {
+                return Err(Error::custom(
+                    "the Raft membership has lost its field `zones`. The disk is not at fault: the codec drops that \
+                     field. Keep the data, and correct the codec",
+                ));
+            }
             None => (cluster, None),
         };
         let Lineage { cluster, ancestors } = lineage.unwrap_or(Lineage { cluster, ancestors: Vec::new() });
