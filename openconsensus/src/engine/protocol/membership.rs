@@ -234,12 +234,10 @@ impl<C: TypeConfig> Leader<C> {
     ) -> Result<(), ChangeMembershipError<C>> {
         let current = cx.log.membership().voters();
         // A learner is promoted only while it responds (`check_can_vote`), so only current voters can be unreachable then.
-        let silent = |voters: &BTreeSet<C::NodeId>| -> BTreeSet<C::NodeId> {
-            voters
-                .intersection(current)
-                .copied()
-                .filter(|id| self.is_unresponsive(cx.config, now, *id))
-                .collect()
+        let is_silent =
+            |id: &C::NodeId| self.has_yet_to_respond(*id) || self.is_unresponsive(cx.config, now, *id);
+        let silent = |voters: &BTreeSet<C::NodeId>| {
+            BTreeSet::from_iter(voters.intersection(current).copied().filter(is_silent))
         };
         // How many more voters may fail before the quorum is lost.
         let spare = |voters: &BTreeSet<C::NodeId>, silent: usize| {
@@ -252,6 +250,11 @@ impl<C: TypeConfig> Leader<C> {
             return Err(ChangeMembershipError::QuorumSilent { silent: after, voters: voters.clone() });
         }
         Ok(())
+    }
+
+    /// Whether `id` is a peer that has never responded to this leader.
+    fn has_yet_to_respond(&self, id: C::NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|progress| progress.liveness.contact.is_none())
     }
 
     /// Whether a node has not responded to this leader for twice the maximum election timeout.

@@ -27,7 +27,7 @@ pub(in crate::engine) struct PendingChange {
 
 fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
-/// A change that waits until the peers of a woken leader have responded or timed out, until the entries that it
+/// A change that waits until the peers of a new or woken leader have responded or timed out, until the entries that it
 /// [unblocks](Self::relaxed_zones) have committed, or briefly for the state of a learner that it promotes.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
@@ -93,7 +93,7 @@ impl<C: TypeConfig> Engine<C> {
                 && now < change.since + cx.config.stall_timeout()
         };
         // With a limit of 0, only its state lags. Otherwise a lost append may have delayed its last few entries.
-        let awaits_learner = |change: &DeferredChange<C>| match leader.newcomers(&cx, now, &change.change) {
+        let awaits_peer = |change: &DeferredChange<C>| match leader.newcomers(&cx, now, &change.change) {
             Err(ChangeMembershipError::NotCaughtUp { id, behind, limit }) => {
                 let is_near = |peer: PeerStatus| peer.has_log() || 0 < limit && behind <= FEW_ENTRIES;
                 now < change.since + catch_up_patience(cx.config)
@@ -102,9 +102,13 @@ impl<C: TypeConfig> Engine<C> {
                         .condition(id)
                         .is_some_and(|peer| is_near(peer) && !peer.is_stalled())
             }
+            Err(ChangeMembershipError::QuorumSilent { silent, .. }) => {
+                now < leader.since + millis(2 * cx.config.election_timeout_ms_max())
+                    && silent.iter().any(|id| leader.has_yet_to_respond(*id))
+            }
             Ok(_) | Err(_) => false,
         };
-        let waits = |change| if is_settled { awaits_learner(change) } else { unblocks(change) };
+        let waits = |change| if is_settled { awaits_peer(change) } else { unblocks(change) };
         let mut waiting = Vec::from_iter(leader.deferred_changes.iter().map(waits)).into_iter();
         let due: Vec<_> = leader.deferred_changes.extract_if(.., |_| waiting.next() == Some(false)).collect();
         for DeferredChange { requester, change, expected, .. } in due {

@@ -742,6 +742,28 @@ fn node_removed_while_partitioned_disrupts_at_most_once() {
     }
 }
 
+#[test]
+fn new_leader_counts_only_on_voters_that_have_responded() {
+    for is_down in [true, false] {
+        let mut cluster = Cluster::of(3);
+        cluster.elect(2);
+        cluster.isolate(&[3]);
+        cluster.elect(1);
+        let request = cluster.change(1, MembershipChange::Remove(ids([2])));
+        cluster.settle();
+        if !is_down {
+            cluster.heal();
+        }
+        cluster.run(5 * ELECTION_TIMEOUT_MS);
+        if is_down {
+            let expected = ChangeMembershipError::QuorumSilent { silent: ids([3]), voters: ids([1, 3]) };
+            assert_eq!(change_error(&cluster, request), &expected);
+        } else {
+            assert!(is_changed(&cluster, request));
+        }
+    }
+}
+
 /// A voter was removed while another was down, leaving one live voter of two. Nothing could commit, not even a repair.
 /// Here the removal is rejected, with an error that names the dead voter, until that voter is removed.
 ///
