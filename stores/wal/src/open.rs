@@ -85,6 +85,8 @@ pub(crate) fn open<D: Disk>(
     accept(found.as_ref())?;
     found.as_ref().map_or(Ok(()), |scan| sync_existing(&*disk, scan))?;
     remove_leftovers(&*disk)?;
+    let used_bytes = found.iter().flat_map(|scan| &scan.segments).map(|segment| segment.bytes).sum();
+    let options = &options.for_space(disk.free_bytes().map(|free| free.saturating_add(used_bytes)));
     let is_new = found.is_none();
     let scan = match found {
         Some(scan) => scan,
