@@ -1,6 +1,5 @@
-//! `LogBudget`: keeps the logs of a host's groups within its disk. Those with the most log compact first.
+//! `LogBudget`: keeps the logs of a host's groups within its disk. Those with the most log for the cost of a snapshot compact first.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::config::ValidConfig;
@@ -19,6 +18,9 @@ const NODES_WITHOUT_GAUGE: u64 = 4;
 
 /// A group that must compact retains this fraction (1/4) of its log.
 const KEEP_DIVISOR: u64 = 4;
+
+/// The fsyncs of any snapshot cost about as much as writing this many bytes.
+const BUILD_OVERHEAD_BYTES: f64 = 1e6;
 
 /// The host frees this fraction (1/8) of the budget beyond the excess, so that it has no work at most ticks.
 const SLACK_DIVISOR: u64 = 8;
@@ -72,14 +74,16 @@ impl LogBudget {
         if log_bytes <= budget {
             return Vec::new();
         }
-        let mut largest = Vec::from_iter(self.groups.iter().map(|(group, usage)| (*group, usage.log_bytes)));
-        largest.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        let compact = |(group, bytes): (GroupId, u64)| {
+        let gain = |usage: &Usage| usage.log_bytes as f64 / (usage.build_bytes as f64 + BUILD_OVERHEAD_BYTES);
+        let mut groups = Vec::from_iter(&self.groups);
+        groups.sort_by(|(_, one), (_, other)| gain(other).total_cmp(&gain(one)));
+        let compact = |(group, usage): (&GroupId, &Usage)| {
+            let bytes = usage.log_bytes;
             let (keep_bytes, is_needed) = (bytes / KEEP_DIVISOR, budget - budget / SLACK_DIVISOR < log_bytes);
             log_bytes -= bytes - keep_bytes;
-            is_needed.then_some((group, keep_bytes))
+            is_needed.then_some((*group, keep_bytes))
         };
-        largest.into_iter().map_while(compact).collect()
+        groups.into_iter().map_while(compact).collect()
     }
 }
 
@@ -109,6 +113,14 @@ mod tests {
         budget.report(2, Usage::default(), None);
         budget.report(3, Usage::default(), None);
         assert_eq!(budget.excess(0), []);
+    }
+
+    #[test]
+    fn large_state_is_not_written_while_small_ones_free_enough() {
+        let free = FreeSpace::new(500 * MIB);
+        let mut budget = logs(&[0, 60, 50], 0, Some(&free));
+        budget.report(1, Usage { log_bytes: 100 * MIB, build_bytes: 4096 * MIB }, None);
+        assert_eq!(budget.excess(0), [(2, 15 * MIB), (3, 50 * MIB / 4)]);
     }
 
     #[test]

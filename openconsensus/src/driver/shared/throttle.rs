@@ -64,7 +64,8 @@ impl Priority {
 }
 
 /// A semaphore with a total limit and a limit per peer host. Permits go first to the voters that a quorum needs, then to other voters,
-/// and otherwise in FIFO order. But a waiter whose peer is at its limit does not block the waiters after it.
+/// then to the host with the fewest permits, so that slow hosts cannot keep them all, and otherwise in FIFO order. A waiter whose peer is
+/// at its limit does not block the waiters after it.
 ///
 /// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung learner, and no transfer
 /// has to be aborted.
@@ -128,7 +129,8 @@ impl<C: TypeConfig> Queue<C> {
     fn next(&mut self) -> Option<Waiter<C>> {
         self.waiters.retain(|waiter| !waiter.permit.is_canceled());
         let admitted = self.waiters.iter().enumerate().filter(|(_, waiter)| self.admits(waiter));
-        let (position, _) = admitted.min_by_key(|(_, waiter)| waiter.priority.order())?;
+        let permits_of = |host| self.active.iter().filter(|(other, _)| *other == host).count();
+        let (position, _) = admitted.min_by_key(|(_, it)| (it.priority.order(), permits_of(it.host)))?;
         let granted = self.waiters.remove(position)?;
         self.active.push((granted.host, granted.priority.is_voter));
         Some(granted)
@@ -229,6 +231,17 @@ mod tests {
         waiters.truncate(2);
         let next: Vec<_> = waiters.iter_mut().map(|waiter| waiter.now_or_never()).collect();
         assert_eq!(is_granted(&next), [true, false], "the older waiter goes first");
+    }
+
+    #[test]
+    fn host_without_a_permit_overtakes_the_backlog_of_another() {
+        let semaphore = Throttle::default().sending;
+        let [first, _second, _third] = [7, 7, 8].map(|host| acquire(&semaphore, host).now_or_never());
+        let mut waiters = [7, 8, 9].map(|host| acquire(&semaphore, host));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        drop(first);
+        let permits = waiters.each_mut().map(|waiter| waiter.now_or_never());
+        assert_eq!(permits.each_ref().map(Option::is_some), [false, false, true]);
     }
 
     #[test]
