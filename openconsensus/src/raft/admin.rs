@@ -171,6 +171,10 @@ impl<C: TypeConfig> Raft<C> {
         let successor = match self.call_engine(Input::HandOver { request: UNASSIGNED_ID }).await {
             Ok(Reply::Transferred { leader }) => Ok(Some(leader)),
             Ok(Reply::TransferFailed(TransferError::NotLeader { .. } | TransferError::NoTarget)) => Ok(None),
+            // This node may have been elected again, but is about to stop.
+            Ok(Reply::TransferFailed(TransferError::Failed { target, leader })) => {
+                Err(TransferError::Failed { target, leader: leader.filter(|leader| leader.id != self.id()) })
+            }
             Ok(Reply::TransferFailed(error)) => Err(error),
             Ok(reply) => unexpected(&reply),
             Err(fatal) => Err(fatal.into()),

@@ -10,11 +10,16 @@ use crate::types::TypeConfig;
 /// The least time between two rounds of events about peers. Under load a peer may lag and catch up many times a second.
 const PEER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The faults that have been logged, and have not ended.
+/// The faults that have not ended.
 pub(super) struct FaultLog<C: TypeConfig> {
     own: Option<HealthFault>,
-    peers: BTreeMap<C::NodeId, HealthFault>,
+    peers: BTreeMap<C::NodeId, UnhealthyPeer>,
     peers_not_before: Instant,
+}
+
+struct UnhealthyPeer {
+    since: Instant,
+    logged: Option<HealthFault>,
 }
 
 impl<C: TypeConfig> FaultLog<C> {
@@ -28,6 +33,7 @@ impl<C: TypeConfig> FaultLog<C> {
         health: &Health<C>,
         metrics: &RaftMetrics<C>,
         is_hosted: bool,
+        stall_timeout: Duration,
     ) {
         let (node, term) = (metrics.id, metrics.term);
         if std::mem::replace(&mut self.own, health.own.fault) != self.own {
@@ -46,21 +52,31 @@ impl<C: TypeConfig> FaultLog<C> {
         }
         for (peer, fault) in health.peers().map(|(peer, health)| (peer, health.fault)) {
             // One dead host would otherwise be logged for each of its groups.
-            let is_host_fault = is_hosted && fault == Some(HealthFault::Unreachable);
-            if is_host_fault || self.peers.get(&peer).copied() == fault {
+            if is_hosted && fault == Some(HealthFault::Unreachable) {
                 continue;
             }
-            self.peers_not_before = now + PEER_INTERVAL;
-            if let Some(fault) = fault {
-                self.peers.insert(peer, fault);
+            let Some(fault) = fault else {
+                if self.peers.remove(&peer).is_some_and(|known| known.logged.is_some()) {
+                    self.peers_not_before = now + PEER_INTERVAL;
+                    tracing::info!(name: "raft.peer_recovered", %node, term, %peer, "node {peer} is healthy again");
+                }
+                continue;
+            };
+            let known = self.peers.entry(peer).or_insert(UnhealthyPeer { since: now, logged: None });
+            // A bootstrap or a burst of writes makes a healthy peer lag, and a restart makes it unreachable.
+            let may_be_brief = matches!(fault, HealthFault::LogLagging | HealthFault::Unreachable)
+                && now < known.since + stall_timeout;
+            if !may_be_brief && known.logged.replace(fault) != Some(fault) {
+                self.peers_not_before = now + PEER_INTERVAL;
                 tracing::warn!(
                     name: "raft.peer_unhealthy", %node, term, %peer, fault = fault.name(),
                     "node {peer} is unhealthy: {fault}; {}", fault.remedy()
                 );
-            } else {
-                self.peers.remove(&peer);
-                tracing::info!(name: "raft.peer_recovered", %node, term, %peer, "node {peer} is healthy again");
             }
+        }
+        if self.peers.is_empty() {
+            // An emptied map keeps its allocation, and a host has one for each group.
+            self.peers.clear();
         }
     }
 }

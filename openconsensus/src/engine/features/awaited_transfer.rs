@@ -100,7 +100,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Where to redirect a rejected write: to the target of the transfer in progress unless that is unreachable, the known leader, or
-    /// the expected successor.
+    /// the expected successor. Never to this node, which has just rejected it.
     pub(in crate::engine) fn next_leader_hint(&self) -> Option<LeaderHint<C>> {
         let is_reachable = |target: &C::NodeId| {
             self.as_leader()
@@ -108,7 +108,8 @@ impl<C: TypeConfig> Engine<C> {
                 .is_none_or(|peer| !peer.liveness.is_unreachable)
         };
         let target = self.transfer_target().filter(is_reachable);
-        let id = target.or(self.leader()).or_else(|| self.expected_successor())?;
+        let id =
+            target.or(self.leader()).or_else(|| self.expected_successor()).filter(|id| *id != self.id())?;
         Some(LeaderHint { id, node: self.log().membership().node(id).cloned() })
     }
 

@@ -74,11 +74,11 @@ fn removing_the_target_aborts_the_transfer() {
 }
 
 #[test]
-fn rejected_write_is_not_redirected_to_an_unreachable_target() {
+fn rejected_write_is_redirected_neither_to_an_unreachable_target_nor_to_the_same_node() {
     let (mut cluster, _, _) = after_timeout_now();
     cluster.step(1, Input::Unreachable { peer: 3 });
     let write = cluster.write(1, 7);
-    assert!(matches!(cluster.reply(write), Some(Reply::NotLeader { leader: Some(hint) }) if hint.id == 1));
+    assert!(matches!(cluster.reply(write), Some(Reply::NotLeader { leader: None })));
 }
 
 #[test]
