@@ -19,7 +19,7 @@ mod worker;
 mod write;
 
 pub use hosting::detector::Detector;
-pub(crate) use hosting::host_context::{HostContext, HostState};
+pub(crate) use hosting::host_context::{HostContext, HostState, is_other_creation};
 pub(crate) use hosting::{log_budget, monitor, stalls, watchers};
 pub(crate) use recovery::repair;
 pub(crate) use shared::Shared;

@@ -215,6 +215,13 @@ pub enum OpenError<C: TypeConfig> {
         /// The requested node.
         id: C::NodeId,
     },
+    /// The node has joined no group, and is left over from a creation with other application data. [Remove](crate::Host::remove)
+    /// it, and open one with another id.
+    #[error("node {id} was created with other application data: remove it, and open a node with another id")]
+    OtherData {
+        /// The node.
+        id: C::NodeId,
+    },
     /// The id maps to another host. Correct it or [`TypeConfig::host`].
     #[error("node {id} belongs on host {}, and this is host {host}", C::host(*id))]
     OtherHost {
@@ -506,6 +513,9 @@ pub enum ReadError<C: TypeConfig> {
     /// A [comparison](crate::guide::failures#when-replicas-differ) has found this node's state to differ. Read at another node.
     #[error("this node's state differs from that of other replicas; read at another node")]
     Diverged,
+    /// This node was removed from the cluster, so no leader confirms its reads. Read at a member.
+    #[error("this node was removed from the cluster; read at a member")]
+    Removed,
 }
 
 /// A failed bootstrap. Nothing was written, except with `Incomplete` and possibly `Fatal`.

@@ -29,7 +29,7 @@ use futures::{FutureExt, StreamExt};
 use crate::config::Config;
 use crate::driver::log_budget::LogBudget;
 use crate::driver::monitor::Monitor;
-use crate::driver::{HostState, Workers};
+use crate::driver::{HostState, Workers, is_other_creation};
 use crate::error::{OpenError, StartError};
 use crate::network::RaftNetwork;
 use crate::raft::Raft;
@@ -89,8 +89,8 @@ struct Inner<C: TypeConfig> {
     /// A node is removed only once its stores are closed, or while its group is in `opening`.
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
-    /// The nodes whose [`Groups::open`] has failed, and may have left stores that `stored` lacks.
-    unopened: Mutex<BTreeSet<(GroupId, C::NodeId)>>,
+    /// The nodes whose [`Groups::open`] has failed, and may have left stores that `stored` lacks, with their application data.
+    unopened: Mutex<BTreeMap<(GroupId, C::NodeId), Box<[u8]>>>,
     /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
     blocked: Mutex<BTreeMap<GroupId, C::NodeId>>,
     /// The groups that are being opened or removed, each with the callers that wait for that to finish.
@@ -294,7 +294,8 @@ impl<C: TypeConfig> Host<C> {
     ///
     /// # Errors
     ///
-    /// `data` exceeds [`APPLICATION_DATA_BYTES_MAX`](crate::APPLICATION_DATA_BYTES_MAX), or as for `open`.
+    /// `data` exceeds [`APPLICATION_DATA_BYTES_MAX`](crate::APPLICATION_DATA_BYTES_MAX), the node is no member yet and has other
+    /// data, or as for `open`.
     pub async fn open_with_data(
         &self,
         group: GroupId,
@@ -306,7 +307,18 @@ impl<C: TypeConfig> Host<C> {
             return Err(OpenError::OtherHost { id, host: self.inner.id });
         }
         let raft = self.inner.waiting.for_stores("open", group, self.find_or_open(group, id, data)).await?;
-        if raft.id() == id { Ok(raft) } else { Err(OpenError::OtherNode { id, present: raft.id() }) }
+        if raft.id() != id {
+            return Err(OpenError::OtherNode { id, present: raft.id() });
+        }
+        if !data.is_empty() && self.is_left_over(group, &raft, data) {
+            return Err(OpenError::OtherData { id });
+        }
+        Ok(raft)
+    }
+
+    /// Whether `raft` is no member, and stems from another creation of `group` than that with `data`.
+    fn is_left_over(&self, group: GroupId, raft: &Raft<C>, data: &[u8]) -> bool {
+        !raft.is_initialized() && is_other_creation(&self.inner.opener.application_data(group), data)
     }
 
     /// The running node of `group`, whatever its id. Opens node `id` if there is none.

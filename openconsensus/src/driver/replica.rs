@@ -29,7 +29,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::join;
 
-use crate::driver::hosting::host_context::HostContext;
+use crate::driver::hosting::host_context::{HostContext, HostState};
 use crate::driver::hosting::presence::Presence;
 use crate::driver::round::Round;
 use crate::driver::shared::Shared;
@@ -113,19 +113,26 @@ pub(crate) struct Replica<C: TypeConfig> {
 }
 
 /// Fails all queued requests when dropped, even if the executor drops the worker.
-struct Running<C: TypeConfig>(Arc<Shared<C>>);
+struct Running<C: TypeConfig> {
+    shared: Arc<Shared<C>>,
+    /// Its watchers learn of the stop once the metrics show it.
+    host: Option<(Arc<HostState<C>>, GroupId)>,
+}
 
 impl<C: TypeConfig> Deref for Running<C> {
     type Target = Arc<Shared<C>>;
 
     fn deref(&self) -> &Self::Target {
-        &self.0
+        &self.shared
     }
 }
 
 impl<C: TypeConfig> Drop for Running<C> {
     fn drop(&mut self) {
-        self.0.end();
+        self.shared.end();
+        if let Some((host, group)) = &self.host {
+            host.watchers.notify(*group);
+        }
     }
 }
 
@@ -140,6 +147,7 @@ impl<C: TypeConfig> Replica<C> {
         log_hold: LogHold,
     ) -> Self {
         let now = shared.clock.now();
+        let host = context.as_ref().map(|context| (context.host_state.clone(), context.group));
         let presence = context.as_ref().map(Presence::new);
         if engine.has_verdict() {
             *lock(&shared.has_diverged) = Some(true);
@@ -176,7 +184,7 @@ impl<C: TypeConfig> Replica<C> {
             is_quiesced: false,
             is_traced: !shared.span.is_disabled(),
             _guard: shared.tasks.begin(),
-            shared: Running(shared),
+            shared: Running { shared, host },
             engine,
         }
     }

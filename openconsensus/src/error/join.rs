@@ -21,7 +21,7 @@ pub enum JoinError<C: TypeConfig> {
     /// Some nodes did not respond within twice the maximum election timeout. Start them, or correct their addresses.
     ///
     /// A [`Host`](crate::Host) may also have ignored the group invitation. Check [`Groups::invited`](crate::Groups::invited), and look for
-    /// `raft.host.occupied` in its log.
+    /// `raft.host.occupied` or `raft.host.not_opened` in its log.
     #[error(
         "nodes {nodes:?} are unreachable; a node must run before it can become a member: start it, \
          check its address, and retry{}",

@@ -177,7 +177,7 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
         // The read waits for a leader, and for its membership. It also waits for `apply`, which is why a sick node does without it,
         // and why `Raft::replace` does not serve here.
         let is_sick = raft.metrics().health().own().fault.is_some_and(HealthFault::delays_clients);
-        if !is_sick && let Err(ReadError::NotConfirmed { .. }) = raft.catch_up().await {
+        if !is_sick && let Err(ReadError::NotConfirmed { .. } | ReadError::Removed) = raft.catch_up().await {
             return Err(AnyError::error(no_leader(raft.id())));
         }
         let (id, metrics) = (raft.id(), raft.metrics().latest());

@@ -33,6 +33,8 @@ pub(super) trait Opener<C: TypeConfig>: MaybeSend + MaybeSync {
 
     fn was_removed(&self, group: GroupId, id: C::NodeId) -> bool;
 
+    fn application_data(&self, group: GroupId) -> Vec<u8>;
+
     /// Sends on the inbound route of `host`.
     fn respond(&self, host: C::NodeId, messages: Vec<Message<C>>);
 
@@ -97,7 +99,7 @@ where
             if let Some(stopped) = stopped {
                 stopped.shutdown().await;
             }
-            lock(&host.unopened).insert((group, id));
+            lock(&host.unopened).insert((group, id), data.clone());
             let stores = groups.open_with_data(group, id, &data).await.map_err(failed)?;
             lock(&host.stored).insert(group, Stored::Node(id));
             host.forget_unopened(group);
@@ -126,6 +128,10 @@ where
 
     fn was_removed(&self, group: GroupId, id: C::NodeId) -> bool {
         self.groups.was_removed(group, id)
+    }
+
+    fn application_data(&self, group: GroupId) -> Vec<u8> {
+        self.groups.application_data(group)
     }
 
     fn respond(&self, host: C::NodeId, messages: Vec<Message<C>>) {

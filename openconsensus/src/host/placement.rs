@@ -28,7 +28,7 @@ impl GroupChanges {
     /// Waits for changes and returns the groups that changed since the previous call. The first call returns all
     /// groups.
     ///
-    /// A group changes when it is added or removed, or its role, term, leader, membership or snapshot changes. Read the
+    /// A group changes when it is added or removed, its node stops, or its role, term, leader, membership or snapshot changes. Read the
     /// new state with [`Host::get`] and [`Raft::metrics`].
     pub async fn next(&mut self) -> BTreeSet<GroupId> {
         poll_fn(|cx| {

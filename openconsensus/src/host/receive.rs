@@ -1,7 +1,7 @@
 //! Routes incoming messages to a host's nodes.
 
-use crate::error::Fatal;
-use crate::message::{Body, InstallSnapshot, InstallSnapshotResponse, Message, Route};
+use crate::error::{Fatal, OpenError};
+use crate::message::{Body, InstallSnapshot, InstallSnapshotResponse, Message, QUERY, Route};
 use crate::runtime::SnapshotStream;
 use crate::sync::lock;
 use crate::types::{GroupId, Recipient, StoreId, TypeConfig};
@@ -27,7 +27,7 @@ impl<C: TypeConfig> Host<C> {
                 );
                 return false;
             }
-            if let Body::IdentityRequest { application_data, .. } = &message.body {
+            if let Body::IdentityRequest { request_id: ..QUERY, application_data, .. } = &message.body {
                 let inviter = Inviter { cluster: message.recipient.cluster, term: message.term };
                 self.on_invitation(message.recipient.group, nodes, inviter, application_data);
             } else if matches!(message.body, Body::VoteRequest { .. } | Body::RemovalQuery) {
@@ -57,10 +57,15 @@ impl<C: TypeConfig> Host<C> {
     /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and repeats it until
     /// the node responds. No other message opens a node: its recipient has been removed or is still opening.
     fn on_invitation(&self, group: GroupId, nodes: Route<C>, inviter: Inviter, data: &[u8]) {
-        let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
+        if let Some(open) = self.get(group).filter(|raft| raft.id() == nodes.to) {
+            if self.is_left_over(group, &open, data) {
+                self.report_refusal(group, nodes.to, &OpenError::OtherData { id: nodes.to });
+            }
+            return;
+        }
         let is_local = C::host(nodes.to) == self.id();
         let is_valid = is_local && check_data::<C>(data).is_ok();
-        if !is_valid || is_open || !self.inner.opener.accepts_invitation(group, nodes.to) {
+        if !is_valid || !self.inner.opener.accepts_invitation(group, nodes.to) {
             return;
         }
         match self.get(group) {
@@ -77,10 +82,39 @@ impl<C: TypeConfig> Host<C> {
                 }
             }
             None => {
-                if let Found::Absent(_receiver) = self.inner.find(group) {
+                if let Found::Absent(opened) = self.inner.find(group) {
                     self.inner.opener.open(self.inner.clone(), group, nodes.to, data.into());
+                    let host = self.clone();
+                    self.inner.opener.spawn(Box::pin(async move {
+                        if let Ok(Err(error)) = opened.await {
+                            host.on_invitation_failed(group, nodes.to, error).await;
+                        }
+                    }));
                 }
             }
+        }
+    }
+
+    /// An earlier node that has failed to open may own the stores. Only once it runs can the next invitation see whether it is unused.
+    async fn on_invitation_failed(&self, group: GroupId, id: C::NodeId, error: OpenError<C>) {
+        self.report_refusal(group, id, &error);
+        let earlier = match error {
+            OpenError::OtherNode { present, .. } => Some((present, Box::default())),
+            _ => {
+                let unopened = lock(&self.inner.unopened);
+                let mut others = unopened.iter().filter(|((of, other), _)| *of == group && *other != id);
+                others.next().map(|((_, other), data)| (*other, data.clone()))
+            }
+        };
+        if let Some((earlier, data)) = earlier {
+            drop(self.open_with_data(group, earlier, &data).await);
+        }
+    }
+
+    /// Logs once for each invited node, although the leader repeats its invitation.
+    fn report_refusal(&self, group: GroupId, id: C::NodeId, error: &OpenError<C>) {
+        if lock(&self.inner.blocked).insert(group, id) != Some(id) {
+            tracing::warn!(name: "raft.host.not_opened", host = %self.id(), group, node = %id, %error, "cannot open an invited node");
         }
     }
 

@@ -55,7 +55,7 @@ impl<C: TypeConfig> Host<C> {
         let should_delete = match lock(&self.inner.stored).get(&group) {
             Some(Stored::Node(present)) => id == Some(*present),
             Some(Stored::PartlyRemoved) => true,
-            None => id.is_some_and(|id| lock(&self.inner.unopened).contains(&(group, id))),
+            None => id.is_some_and(|id| lock(&self.inner.unopened).contains_key(&(group, id))),
         };
         if !should_delete {
             return Ok(());
@@ -165,7 +165,7 @@ impl<C: TypeConfig> Inner<C> {
     }
 
     pub(super) fn forget_unopened(&self, group: GroupId) {
-        lock(&self.unopened).retain(|(other, _)| *other != group);
+        lock(&self.unopened).retain(|(other, _), _| *other != group);
     }
 }
 

@@ -261,11 +261,15 @@ impl<C: TypeConfig> Raft<C> {
         match self.read_latest(false).await {
             // A new membership is published at once, before it is applied, so these metrics have it.
             Ok(index) => Ok((index, self.metrics().latest())),
+            Err(ReadError::Behind { needed, .. }) if needed <= self.metrics().latest().committed => {
+                Ok((needed, self.metrics().latest()))
+            }
             Err(ReadError::Fatal(fatal)) => Err(fatal.into()),
             Err(
                 ReadError::NotConfirmed { .. }
                 | ReadError::Behind { .. }
                 | ReadError::Witness
+                | ReadError::Removed
                 | ReadError::Diverged,
             ) => Err(not_leader(&self.metrics().latest())),
         }

@@ -56,7 +56,8 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// [`ReadError::NotConfirmed`] if no leader confirms the read within
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), or [`ReadError::Behind`] if this node lags. Reads are
-    /// always safe to retry. A witness returns [`ReadError::Witness`], and a node whose state differs [`ReadError::Diverged`].
+    /// always safe to retry. A witness returns [`ReadError::Witness`], a node whose state differs [`ReadError::Diverged`],
+    /// and a removed node that would need a leader [`ReadError::Removed`].
     pub async fn read_with(&self, freshness: Freshness) -> Result<Index, ReadError<C>> {
         if self.is_witness() {
             return Err(ReadError::Witness);

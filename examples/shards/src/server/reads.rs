@@ -16,6 +16,7 @@ use crate::versions::{LATEST, Timestamp};
 pub(super) fn read_failure(error: ReadError<Shard>) -> Failure {
     match error {
         ReadError::NotConfirmed { leader } => Failure::NotLeader(leader.and_then(|leader| leader.node)),
+        ReadError::Removed => Failure::NotLeader(None),
         error => Failure::Unavailable(error.to_string()),
     }
 }

@@ -40,6 +40,11 @@ pub(crate) struct HostContext<C: TypeConfig> {
     pub(crate) host_state: Arc<HostState<C>>,
 }
 
+/// Whether a node with the application data `own` is left over from another creation of its group than that with `offered`.
+pub(crate) fn is_other_creation(own: &[u8], offered: &[u8]) -> bool {
+    !own.is_empty() && own != offered
+}
+
 impl<C: TypeConfig> HostState<C> {
     pub(crate) fn new(monitor: Monitor<C>) -> Arc<Self> {
         Arc::new(Self {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::driver::is_other_creation;
 use crate::driver::round::Round;
 use crate::driver::shared::event::{Event, FromHost};
 use crate::driver::snapshot::build::never_applied;
@@ -10,7 +11,7 @@ use crate::driver::stores::machine::Applied;
 use crate::driver::write::load_control::Overload;
 use crate::driver::write::queue::Taken;
 use crate::engine::{Input, WriteHold, WriteId};
-use crate::error::{Fatal, WriteError};
+use crate::error::{Fatal, ReadError, WriteError};
 use crate::message::{Body, Message};
 use crate::monitoring::health::HealthFault;
 use crate::monitoring::metrics::record;
@@ -18,7 +19,7 @@ use crate::sync::{Reasons, lock};
 use crate::types::TypeConfig;
 
 use super::Replica;
-use super::requests::{Readers, Requester};
+use super::requests::{Readers, Requester, respond_to_reads};
 
 /// The most commands in one batch, which bounds the latency that batching adds to the first.
 const COMMANDS_MAX: usize = 4096;
@@ -82,6 +83,13 @@ impl<C: TypeConfig> Replica<C> {
     fn receive(&mut self, round: &mut Round<C>, from: C::NodeId, message: Message<C>) {
         let now = round.now;
         if matches!(message.body, Body::Heartbeat { .. } | Body::IdentityRequest { .. }) {
+            if let (Some((context, _)), Body::IdentityRequest { application_data, .. }) =
+                (&self.hosted, &message.body)
+                && !self.engine.membership().is_member(context.id)
+                && is_other_creation(&context.data, application_data)
+            {
+                return;
+            }
             self.read_wall_clock(round);
         }
         self.publisher.is_stale |= self.peers.on_message(from, &message.body);
@@ -342,6 +350,10 @@ impl<C: TypeConfig> Replica<C> {
 
     fn submit_reads(&mut self, now: Instant, reads: Reads<C>) {
         for readers in reads.into_iter().flatten() {
+            if self.publisher.has_left() {
+                respond_to_reads(readers.readers, &Err(ReadError::Removed));
+                continue;
+            }
             let by_lease = readers.by_lease;
             let request = self.requests.add(Requester::Read(readers));
             self.engine

@@ -129,7 +129,8 @@ impl<C: TypeConfig> Replica<C> {
         // The leader still tries to tell removed nodes of their removal, but a failure there is no fault of the group.
         metrics.peers.retain(|id, _| engine.membership().is_member(*id));
         health.peers.retain(|(id, _)| engine.membership().is_member(*id));
-        publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted());
+        let stall_timeout = engine.config().stall_timeout();
+        publisher.faults.log_changes(round.now, &health, &metrics, shared.is_hosted(), stall_timeout);
         let clocks =
             engine.log_time(round.now).map(|log| Clocks { at: round.now, log, wall: round.time_of_day() });
         let mut published = Published::new(metrics, health, clocks, shared.is_hosted());
@@ -170,6 +171,11 @@ impl<C: TypeConfig> Publisher<C> {
             election: None,
             faults: FaultLog::new(now),
         }
+    }
+
+    /// Whether the node was removed, and has handed over if it led.
+    pub(super) fn has_left(&self) -> bool {
+        self.summary.standing == Standing::Removed && self.summary.role != RoleName::Leader
     }
 
     /// When a waiting reader should get newer metrics.

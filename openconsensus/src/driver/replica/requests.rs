@@ -331,7 +331,7 @@ fn fail_writes<C: TypeConfig>(responders: Responders<C>, error: &WriteError<C>) 
 }
 
 /// A failed send means that the caller was cancelled, which is not an error.
-fn respond_to_reads<C: TypeConfig>(readers: Vec<Reader<C>>, result: &Result<Index, ReadError<C>>) {
+pub(super) fn respond_to_reads<C: TypeConfig>(readers: Vec<Reader<C>>, result: &Result<Index, ReadError<C>>) {
     readers.into_iter().for_each(|reader| drop(reader.send(result.clone())));
 }
 

@@ -92,12 +92,12 @@ write_many             NotLeader     NotLeader          NotLeader     NotLeader 
 try_write_many         NotLeader     NotLeader          NotLeader     NotLeader          Ok                 NotLeader
 write_in_session       NotLeader     NotLeader          NotLeader     NotLeader          Ok                 NotLeader
 write_stream           NotLeader     NotLeader          NotLeader     NotLeader          Ok                 NotLeader
-read                   NotConfirmed! NotConfirmed!      NotConfirmed! Witness            Ok                 NotConfirmed!
-read_by_lease          NotConfirmed! NotConfirmed!      NotConfirmed! Witness            Ok                 NotConfirmed!
+read                   NotConfirmed! Removed            NotConfirmed! Witness            Ok                 NotConfirmed!
+read_by_lease          NotConfirmed! Removed            NotConfirmed! Witness            Ok                 NotConfirmed!
 read_with              Behind!       Ok                 Behind!       Witness            Ok                 Ok
-read_time              NotConfirmed! NotConfirmed!      NotConfirmed! Witness            Ok                 NotConfirmed!
+read_time              NotConfirmed! Removed            NotConfirmed! Witness            Ok                 NotConfirmed!
 advance_log_time       NotLeader     NotLeader          NotLeader     NotLeader          NotLeader          NotLeader
-catch_up               NotConfirmed! NotConfirmed!      NotConfirmed! Ok                 Ok                 NotConfirmed!
+catch_up               NotConfirmed! Removed            NotConfirmed! Ok                 Ok                 NotConfirmed!
 initialize             Join          AlreadyInitialized Join          AlreadyInitialized AlreadyInitialized AlreadyInitialized
 wait_for_learner       NotLeader     NotLeader          NotLeader     NotLeader          NotLeader          NotLeader
 watch_learner          NotLeader     NotLeader          NotLeader     NotLeader          NotLeader          NotLeader
@@ -111,7 +111,7 @@ change_membership      NotLeader     NotLeader          NotLeader     Ok        
 change_membership_once NotLeader     NotLeader          NotLeader     Ok                 Ok                 NotLeader
 add_learner            NotLeader     NotLeader          NotLeader     Ok                 Ok                 NotLeader
 promote                NotLeader     NotLeader          NotLeader     Ok                 Ok                 NotLeader
-replace                NotLeader!    NotLeader!         NotLeader!    Ok                 Ok                 NotLeader!
+replace                NotLeader!    NotLeader          NotLeader!    Ok                 Ok                 NotLeader!
 transfer_leadership    NotLeader     NotLeader          NotLeader     Ok                 Ok                 NotLeader
 forget_leader          Ok            Ok                 Ok            Ok                 Ok                 Ok
 clear_divergence       Ok            Ok                 Ok            Ok                 Ok                 Ok
@@ -196,6 +196,14 @@ impl io::Write for Log {
 
 /// The output of `call`, unless it keeps waiting, and the warnings about waits.
 async fn observe<T>(cluster: &Cluster, call: impl Future<Output = T>) -> (Option<T>, Vec<String>) {
+    warnings_with("has waited for", cluster, call).await
+}
+
+async fn warnings_with<T>(
+    phrase: &str,
+    cluster: &Cluster,
+    call: impl Future<Output = T>,
+) -> (Option<T>, Vec<String>) {
     let log = Log::default();
     let writer = log.clone();
     // With a single dispatcher, `tracing` caches the interest of whichever thread reaches an event first.
@@ -208,7 +216,7 @@ async fn observe<T>(cluster: &Cluster, call: impl Future<Output = T>) -> (Option
         Either::Right(_) => None,
     };
     let text = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
-    (output, text.lines().filter(|line| line.contains("has waited for")).map(str::to_owned).collect())
+    (output, text.lines().filter(|line| line.contains(phrase)).map(str::to_owned).collect())
 }
 
 #[track_caller]
@@ -340,6 +348,29 @@ fn wait_for_a_learner_names_its_fault() {
         cluster.raft(1).write(put("k", "w")).await.unwrap();
         cluster.world().let_pass(Duration::from_secs(1)).await;
         let (_, warnings) = observe(cluster, cluster.raft(1).wait_for_learner(3, TIMEOUT)).await;
+        assert_one(&warnings, "node 3 is unhealthy: it does not respond");
+    });
+}
+
+#[test]
+fn leader_warns_of_a_peer_only_if_its_lag_or_absence_lasts() {
+    with_cluster(async |cluster| {
+        // Without a reader, a node examines its health only every few seconds.
+        let watch = async |seconds: u64| {
+            let leader = cluster.raft(1);
+            leader.wait(Duration::from_secs(seconds)).until("the timeout", |_| false).await.unwrap_err();
+        };
+        let brief = async {
+            cluster.log_faults(3).stall();
+            cluster.raft(1).write(put("k", "w")).await.unwrap();
+            watch(2).await;
+            cluster.log_faults(3).release();
+            watch(2).await;
+            cluster.kill(3);
+            watch(2).await;
+        };
+        assert_eq!(warnings_with("is unhealthy", cluster, brief).await, (Some(()), Vec::new()));
+        let (_, warnings) = warnings_with("is unhealthy", cluster, watch(5)).await;
         assert_one(&warnings, "node 3 is unhealthy: it does not respond");
     });
 }

@@ -112,6 +112,9 @@ impl<W: App, C: App<Command = W::Command>> Groups<C> for Disk<W> {
         if self.lock().interrupts_opens {
             return Err(io::Error::other("injected failure"));
         }
+        if replica.id != id {
+            return Err(io::Error::other(format!("the stores belong to node {}", replica.id)));
+        }
         let in_use = observed.use_stores(self.machine, "opened");
         let log =
             Log { inner: replica.log, device: replica.count.device.clone(), _in_use: Some(in_use.clone()) };

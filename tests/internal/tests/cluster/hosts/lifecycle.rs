@@ -52,6 +52,29 @@ async fn invitations_pass_on_the_data_also_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_of_an_aborted_creation_takes_no_rows_of_another() {
+    let hosts = Hosts::start().await;
+    let members = |ids: [u64; 2]| ids.map(|id| (id, id.to_string())).into();
+    hosts.hosts[&2].open_with_data(GROUP, 2, b"red").await.unwrap();
+    let opened = hosts.hosts[&2].open_with_data(GROUP, 2, b"blue").await;
+    assert!(matches!(opened, Err(OpenError::OtherData { id: 2 })));
+    let blue = hosts.hosts[&1].open_with_data(GROUP, 1, b"blue").await.unwrap();
+    blue.initialize(members([1, 2])).await.unwrap_err();
+    assert!(!hosts.raft(2, GROUP).is_initialized());
+    blue.initialize(members([1, 3])).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_of_a_node_is_a_change_of_its_group() {
+    let hosts = Hosts::start().await;
+    let raft = hosts.create(&[], &[1]).await;
+    let mut changes = hosts.hosts[&1].changes();
+    changes.next().await;
+    raft.shutdown().await;
+    assert_eq!(changes.next().now_or_never(), Some([GROUP].into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn data_over_the_limit_creates_no_node() {
     let (hosts, data) = (Hosts::start().await, vec![7; APPLICATION_DATA_BYTES_MAX + 1]);
     let host = &hosts.hosts[&1];

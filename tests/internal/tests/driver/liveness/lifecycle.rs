@@ -79,6 +79,31 @@ fn failed_node_stays_listed_after_a_failed_open() {
 }
 
 #[test]
+fn failed_open_of_an_invited_node_blocks_no_later_id() {
+    on_hosts(async |fleet| {
+        let leader = fleet.bootstrap(1, &[1]).await;
+        fleet.disks[&2].lock().interrupts_opens = true;
+        leader.add_learner(2, 0, None).await.unwrap_err();
+        fleet.disks[&2].lock().interrupts_opens = false;
+        leader.add_learner(12, 0, None).await.unwrap();
+        assert_eq!(fleet.replica(1, 2).unwrap().id, 12);
+    });
+}
+
+#[test]
+fn repeated_addition_succeeds_while_the_leader_applies() {
+    on_hosts(async |fleet| {
+        let leader = fleet.bootstrap(1, &[1]).await;
+        leader.add_learner(2, 0, None).await.unwrap();
+        fleet.replica(1, 1).unwrap().apply_faults.stall();
+        let mut write = Box::pin(leader.write(1));
+        assert!(futures::poll!(&mut write).is_pending());
+        fleet.world.let_pass(TIMEOUT).await;
+        leader.add_learner(2, 0, None).await.unwrap();
+    });
+}
+
+#[test]
 fn repeated_remove_keeps_the_unopened_stores_of_a_newer_node() {
     for crashes in [false, true] {
         on_hosts(async |fleet| {
