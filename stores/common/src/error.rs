@@ -1,5 +1,6 @@
 //! Why a store could not be opened.
 
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -51,16 +52,13 @@ pub enum OpenError {
     },
     /// The file is intact, but this program cannot read it: it has another format version, codec, table or command type. Run the
     /// version of the program that wrote it, with the same codec.
-    #[error(
-        "{} has {found}, but this program knows {supported}: the data is unchanged; {}",
-        file.display(), remedy(supported)
-    )]
+    #[error("{} is unchanged: it has {found}, but this program knows {supported}", file.display())]
     UnsupportedFormat {
         /// The file.
         file: PathBuf,
         /// The format or data that was found.
         found: String,
-        /// What this program supports.
+        /// What this program supports, and then the remedy.
         supported: String,
     },
     /// The file is corrupt, truncated or missing. The node must not run on it or on an older copy: either may lack its vote or entries
@@ -111,7 +109,7 @@ impl From<OpenError> for io::Error {
 pub struct About<'a>(pub &'a Path);
 
 impl About<'_> {
-    /// The file is corrupt; `what` says how. For intact data that cannot be decoded, use [`OpenError::UnsupportedFormat`].
+    /// The file is corrupt; `what` says how. For intact data that cannot be decoded, use [`unsupported`](Self::unsupported).
     #[doc(alias = "corrupt")]
     pub fn damaged(self, what: impl Into<String>) -> OpenError {
         OpenError::Damaged { file: self.0.into(), what: what.into() }
@@ -120,6 +118,21 @@ impl About<'_> {
     /// The file is not this kind of store; `what` says what it is.
     pub fn foreign(self, what: impl Into<String>) -> OpenError {
         OpenError::Foreign { file: self.0.into(), what: what.into() }
+    }
+
+    /// The file is intact, and has what another version of the program wrote.
+    pub fn unsupported(self, found: impl Into<String>, supported: impl Display) -> OpenError {
+        let supported = format!("{supported}; use the version of the program that wrote it");
+        OpenError::UnsupportedFormat { file: self.0.into(), found: found.into(), supported }
+    }
+
+    /// The file is intact, and has data in the codec `found`.
+    pub fn other_codec(self, found: &str, supported: &str) -> OpenError {
+        OpenError::UnsupportedFormat {
+            file: self.0.into(),
+            found: format!("data in the codec {found:?}"),
+            supported: format!("the codec {supported:?}; open it with the codec that wrote it"),
+        }
     }
 
     /// Classifies an error by kind: `InvalidData` and `UnexpectedEof` are corruption, a decoder's `Unsupported` is an unsupported
@@ -133,8 +146,8 @@ impl About<'_> {
             // An `Unsupported` error without a payload comes from the operating system, not from a decoder.
             io::ErrorKind::Unsupported if error.get_ref().is_some() => OpenError::UnsupportedFormat {
                 file,
-                found: format!("intact data of a newer or different program ({})", cause(&error)),
-                supported: "only its own types and versions".into(),
+                found: "intact data of a newer or different program".into(),
+                supported: format!("only its own types and versions: {error}"),
             },
             _ => OpenError::Io { file, error },
         }
@@ -146,27 +159,41 @@ pub fn invalid_data(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-/// The advice for [`OpenError::UnsupportedFormat`], which cannot gain a field for the cause.
-fn remedy(supported: &str) -> &'static str {
-    if supported.starts_with("the codec ") || supported.starts_with("the encoding ") {
-        "open it with the codec that wrote it"
-    } else {
-        "use the version of the program that wrote it"
-    }
+/// Puts `context` before the text of `error`. It keeps the kind, and [`OpenError`] still finds the code of the operating system.
+#[doc(hidden)]
+pub fn with_context(context: impl Display, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), Context { context: context.to_string(), error })
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{context}: {error}")]
+struct Context {
+    context: String,
+    error: io::Error,
 }
 
 /// The advice for `EIO`. After a failed fsync, ext4 can fail each read of the lost pages until it is mounted again.
 fn disk_remedy(error: &io::Error) -> &'static str {
-    // An error with context has its code only in its text.
-    if cfg!(unix) && error.to_string().contains("(os error 5)") {
-        "; check the disk, and if the error remains once that works, unmount and mount it, or reboot"
-    } else {
-        ""
+    const EIO: i32 = 5;
+    match error.get_ref().and_then(|payload| payload.downcast_ref::<Context>()) {
+        Some(context) => disk_remedy(&context.error),
+        None if cfg!(unix) && error.raw_os_error() == Some(EIO) => {
+            "; check the disk, and if the error remains once that works, unmount and mount it, or reboot"
+        }
+        None => "",
     }
 }
 
-/// The text of an error, without the advice of `CodecError::into_unsupported`: [`OpenError`] gives its own.
-fn cause(error: &io::Error) -> String {
-    let text = error.to_string();
-    text.split_once("; the data is intact").map_or(&*text, |(cause, _)| cause).to_owned()
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_is_blamed_for_the_code_of_an_error_and_not_for_its_text() {
+        let blames_disk = |error| About(Path::new("log")).io(error).to_string().contains("check the disk");
+        let failed = || io::Error::from(rustix::io::Errno::IO);
+        assert!(blames_disk(failed()));
+        assert!(blames_disk(with_context("segment", with_context("cannot fsync", failed()))));
+        assert!(!blames_disk(with_context(failed(), io::ErrorKind::PermissionDenied.into())));
+    }
 }

@@ -7,7 +7,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::error::{About, OpenError};
+use crate::error::{About, OpenError, with_context};
 
 /// The length of the file, or `None` if it definitely does not exist. Any other failure is an error.
 pub fn len(path: &Path) -> Result<Option<u64>, OpenError> {
@@ -165,7 +165,7 @@ pub(crate) fn skip_foreign(path: &Path, synced: io::Result<()>) -> io::Result<()
         // File systems without an fsync, such as squashfs, return EINVAL.
         PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported => Ok(()),
         _ if error.get_ref().is_some() => Err(error),
-        kind => Err(io::Error::new(kind, format!("cannot fsync {}: {error}", path.display()))),
+        _ => Err(with_context(format_args!("cannot fsync {}", path.display()), error)),
     })
 }
 

@@ -16,7 +16,7 @@ pub mod watch;
 pub mod worker;
 mod writeback;
 
-pub use error::{About, OpenError, invalid_data};
+pub use error::{About, OpenError, invalid_data, with_context};
 pub use identity::Identity;
 pub use lock_guard::LockGuard;
 pub use page_cache::{sync_and_evict, sync_and_evict_file};

@@ -93,8 +93,6 @@ impl Directory {
         let file = self.path.join(HEADER);
         let about = About(&file);
         let io = |error| about.io(error);
-        let unsupported =
-            |found, supported| OpenError::UnsupportedFormat { file: file.clone(), found, supported };
         let record = fs::read(&file).map_err(io)?;
         // All versions are sealed alike, so the checksum tells a newer version from corruption.
         let body = unseal(&record, &[]).map_err(io)?.strip_prefix(FORMAT);
@@ -103,14 +101,13 @@ impl Directory {
             .ok_or_else(|| about.foreign("it is not the header of a fjall state"))?;
         let version = u32::from_le_bytes(*version);
         if version != VERSION {
-            return Err(unsupported(
-                format!("version {version} of its format"),
-                format!("version {VERSION}"),
-            ));
+            return Err(
+                about.unsupported(format!("version {version} of its format"), format!("version {VERSION}"))
+            );
         }
         let (name, identity, generation): (&str, Identity, u64) = take(&mut body).map_err(io)?;
         if name != codec.name {
-            return Err(unsupported(format!("the codec {name:?}"), format!("the codec {:?}", codec.name)));
+            return Err(about.other_codec(name, codec.name));
         }
         if identity != *expected {
             return Err(OpenError::WrongIdentity { file, found: identity, expected: expected.clone() });

@@ -10,7 +10,7 @@ use openconsensus::{
     RaftLogStorage, StoreId, TypeConfig,
 };
 use openconsensus_redb::{RedbLog, StoredConfig};
-use openconsensus_store_common::{Identity, OpenError};
+use openconsensus_store_common::{About, Identity, OpenError};
 use openconsensus_wal::{WalLog, WalOptions};
 
 use crate::error::{At, ensure};
@@ -72,11 +72,7 @@ impl<C: TypeConfig> OldLog<C> {
     pub(crate) fn open_wal<K: EntryCodec<C>>(path: &Path, codec: &str) -> Result<Self, OpenError> {
         let wal = Wal::open(path)?;
         if wal.owner.codec != codec {
-            return Err(OpenError::UnsupportedFormat {
-                file: path.into(),
-                found: format!("entries in the encoding {:?}", wal.owner.codec),
-                supported: format!("the encoding {codec:?}"),
-            });
+            return Err(About(path).other_codec(&wal.owner.codec, codec));
         }
         let replay = &wal.replay;
         let voted_for = replay.vote.clone().map(|vote| K::decode_node_id(vote.into())).transpose();

@@ -8,8 +8,8 @@ use std::ops::Bound;
 use openconsensus::{ApplyBatch, GroupId, TypeConfig};
 use openconsensus_store_state::{BoxError, RowDigest, misuse};
 use redb::{
-    CursorError, Key, ReadTransaction, ReadableTable, Table, TableDefinition, TableError, TableHandle, Value,
-    WriteTransaction,
+    CursorError, Key, ReadTransaction, ReadableTable, ReadableTableMetadata, Table, TableDefinition,
+    TableError, TableHandle, TypeName, Value, WriteTransaction,
 };
 
 use crate::error::{invalid_data, io_error, io_error_from_box};
@@ -160,6 +160,18 @@ impl fmt::Debug for Transaction<'_> {
 pub struct StateTable {
     name: String,
     table: Box<dyn AnyTable>,
+    encoding: Encoding,
+}
+
+/// How the rows of a table are encoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    /// All its types are redb's, and their names tell the encoding.
+    Named,
+    /// It has a type of the application, which is confirmed to encode as it did with redb 4.
+    Redb4,
+    /// It has a type of the application.
+    Redb5,
 }
 
 impl StateTable {
@@ -177,9 +189,31 @@ impl StateTable {
         Self::of(table)
     }
 
+    /// Confirms that the table's types encode their values as they did with redb 4.
+    ///
+    /// redb 5 has changed the encoding of `Option` of `&str`, `String`, `bool` and `char`, and cannot detect one inside a [`Value`]
+    /// of your own. So if a table has such a key or value type, the store rejects the databases and snapshots that redb 4 wrote.
+    /// Change each such `Option<T>` in your implementation to `Option<Legacy<T>>`, with redb's [`Legacy`](redb::Legacy). Then call
+    /// this, also if there was none, and keep the call for as long as the table exists.
+    #[must_use]
+    pub fn with_legacy_encoding(mut self) -> Self {
+        if self.encoding == Encoding::Redb5 {
+            self.encoding = Encoding::Redb4;
+        }
+        self
+    }
+
     /// As [`new`](Self::new), for any name.
     pub(crate) fn of<K: Key + 'static, V: Value + 'static>(table: TableDefinition<'static, K, V>) -> Self {
-        Self { name: table.name().into(), table: Box::new(TypedTable::<K, V>(PhantomData)) }
+        // redb counts a tuple, array, `Vec` or `Option` as user-defined if one of its parts is.
+        let is_own = |name: TypeName| name == TypeName::new(name.name());
+        let has_own_type = is_own(K::type_name()) || is_own(V::type_name());
+        let encoding = if has_own_type { Encoding::Redb5 } else { Encoding::Named };
+        Self { name: table.name().into(), table: Box::new(TypedTable::<K, V>(PhantomData)), encoding }
+    }
+
+    pub(crate) fn encoding(&self) -> Encoding {
+        self.encoding
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -194,6 +228,11 @@ impl StateTable {
     /// Whether the table exists. Fails if it has other types.
     pub(crate) fn exists(&self, transaction: &ReadTransaction, scope: Scope) -> Result<bool, TableError> {
         self.table.exists(transaction, &scope.name(&self.name))
+    }
+
+    /// Whether the table, which must exist, has no rows.
+    pub(crate) fn is_empty(&self, transaction: &ReadTransaction, scope: Scope) -> Result<bool, TableError> {
+        Ok(transaction.open_untyped_table(by_name(&scope.name(&self.name)))?.is_empty()?)
     }
 
     /// Creates the table if it does not exist.
@@ -215,7 +254,7 @@ impl StateTable {
     pub(crate) fn pages(&self, transaction: &ReadTransaction, scope: Scope) -> Result<u64, TableError> {
         let stats = match transaction.open_untyped_table(by_name(&scope.name(&self.name))) {
             Err(TableError::TableDoesNotExist(_)) => return Ok(0),
-            table => redb::ReadableTableMetadata::stats(&table?)?,
+            table => table?.stats()?,
         };
         Ok(stats.leaf_pages() + stats.branch_pages())
     }

@@ -18,26 +18,18 @@ impl AboutRedb for About<'_> {
         let file = self.0.to_path_buf();
         match error.into() {
             redb::Error::DatabaseAlreadyOpen => OpenError::Locked { file },
-            redb::Error::UpgradeRequired(found) => OpenError::UnsupportedFormat {
-                file,
-                found: format!("version {found} of redb's file format"),
-                supported: "version 3 of it".into(),
-            },
-            // redb reports a newer version of its own format as corruption, and has no variant for it.
-            redb::Error::Corrupted(what) if what.starts_with("Expected file format version") => {
-                OpenError::UnsupportedFormat {
-                    file,
-                    found: format!("an unknown version of redb's file format ({what})"),
-                    supported: "version 3 of it".into(),
-                }
+            redb::Error::UpgradeRequired(found) => {
+                self.unsupported(format!("version {found} of redb's file format"), "version 3 of it")
             }
+            // redb reports a newer version of its own format as corruption, and has no variant for it.
+            redb::Error::Corrupted(what) if what.starts_with("Expected file format version") => self
+                .unsupported(format!("an unknown version of redb's file format ({what})"), "version 3 of it"),
             error @ redb::Error::TableDoesNotExist(_) => self.damaged(error.to_string()),
             error @ (redb::Error::TableTypeMismatch { .. } | redb::Error::TypeDefinitionChanged { .. }) => {
-                OpenError::UnsupportedFormat {
-                    file,
-                    found: format!("a table of another type ({error})"),
-                    supported: "the types that the application declares".into(),
-                }
+                self.unsupported(
+                    format!("a table of another type ({error})"),
+                    "the types that the application declares",
+                )
             }
             error => self.io(io_error(error)),
         }

@@ -1,15 +1,13 @@
 //! Reads the state concurrently with `apply`.
 
 use std::io;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 
 use openconsensus::{AppliedState, GroupId, LogId};
 use openconsensus_store_common::worker::Call;
 use openconsensus_store_state::{Codec, SendConfig};
+use pollster::block_on;
 use redb::{
     Database, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition, TableHandle, Value,
 };
@@ -102,26 +100,6 @@ impl<C: SendConfig> StateReader<C> {
             Source::Group { group, .. } => Scope::Group(*group),
         };
         Ok(StateView { transaction, scope, codec: self.codec })
-    }
-}
-
-/// Blocks the thread on `future`. Unlike an executor's `block_on`, it may be called from within any executor.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    struct Unpark(Thread);
-
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(result) => return result,
-            Poll::Pending => thread::park(),
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 mod checked;
 pub(crate) mod content;
 mod dirty_pages;
+mod encodings;
 mod opened;
 pub(crate) mod records;
 mod staged;

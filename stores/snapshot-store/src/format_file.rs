@@ -52,11 +52,10 @@ impl FormatFile {
         let versioned = body.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
         match versioned.map(|(version, initial)| (u32::from_le_bytes(*version), initial)) {
             Some((FIRST_VERSION..=VERSION, initial)) => Ok(Self { initial: initial.into(), ..locked }),
-            Some((version, _)) => Err(OpenError::UnsupportedFormat {
-                file: path.into(),
-                found: format!("version {version} of the snapshot store"),
-                supported: format!("versions {FIRST_VERSION} to {VERSION}"),
-            }),
+            Some((version, _)) => Err(about.unsupported(
+                format!("version {version} of the snapshot store"),
+                format!("versions {FIRST_VERSION} to {VERSION}"),
+            )),
             None => Err(about.foreign("it does not belong to a snapshot store")),
         }
     }

@@ -78,9 +78,6 @@ pub(crate) fn check<C: TypeConfig, K: EntryCodec<C>>(disk: &impl Disk, scan: &Sc
 }
 
 fn undecodable(file: &Path, what: &str, error: &CodecError) -> OpenError {
-    OpenError::UnsupportedFormat {
-        file: file.into(),
-        found: format!("{what} that cannot be decoded ({error})"),
-        supported: "only its own types and versions".into(),
-    }
+    About(file)
+        .unsupported(format!("{what} that cannot be decoded ({error})"), "only its own types and versions")
 }

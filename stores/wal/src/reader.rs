@@ -11,8 +11,8 @@ use openconsensus::{
     CodecError, Entries, Entry, EntryCodec, Index, MaybeSend, MembershipAt, Payload, RaftLogReader,
     TypeConfig,
 };
-use openconsensus_store_common::invalid_data;
 use openconsensus_store_common::worker::{Call, Handle, Work};
+use openconsensus_store_common::{invalid_data, with_context};
 
 use crate::disk::DiskFile;
 use crate::frame::{FRAME_HEADER_BYTES, FrameBody, Kind};
@@ -189,7 +189,7 @@ impl ReadWorker {
                 return self.read(group, range, bytes_max, truncations);
             }
             file.and_then(|file| read_run(group.id, &run, &segment, &*file, &mut records, &mut self.buffer))
-                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", segment.name())))?;
+                .map_err(|error| with_context(segment.name(), error))?;
             if records.is_full() || records.next == plan.range.end {
                 break;
             }

@@ -192,11 +192,7 @@ pub(crate) fn check_codec(path: &Path, header: &SegmentHeader, codec: &str) -> R
     if header.codec == codec {
         return Ok(());
     }
-    Err(OpenError::UnsupportedFormat {
-        file: path.into(),
-        found: format!("entries in the encoding {:?}", header.codec),
-        supported: format!("the encoding {codec:?}"),
-    })
+    Err(About(path).other_codec(&header.codec, codec))
 }
 
 pub(crate) fn read_header(file: &dyn DiskFile, about: About<'_>) -> Result<SegmentHeader, OpenError> {
@@ -206,11 +202,9 @@ pub(crate) fn read_header(file: &dyn DiskFile, about: About<'_>) -> Result<Segme
         HeaderError::Corrupt(what) => about.damaged(format!("{what} (offset 0)")),
         HeaderError::Foreign => about.foreign("it does not start with a segment header"),
         HeaderError::Version(version @ 1) => OpenError::NeedsMigration { file: about.0.into(), version },
-        HeaderError::Version(found) => OpenError::UnsupportedFormat {
-            file: about.0.into(),
-            found: format!("log format version {found}"),
-            supported: format!("version {VERSION}"),
-        },
+        HeaderError::Version(found) => {
+            about.unsupported(format!("log format version {found}"), format!("version {VERSION}"))
+        }
     })
 }
 
@@ -279,11 +273,10 @@ impl Replayer {
                 break;
             }
             if header.kind == Kind::Unknown {
-                return Err(OpenError::UnsupportedFormat {
-                    file: path.into(),
-                    found: format!("a frame of an unknown kind (offset {offset})"),
-                    supported: format!("the frames of version {VERSION}"),
-                });
+                return Err(about.unsupported(
+                    format!("a frame of an unknown kind (offset {offset})"),
+                    format!("the frames of version {VERSION}"),
+                ));
             }
             let corrupt = |what: String| about.damaged(format!("{what} (offset {offset})"));
             let decoded = FrameBody::decode(header.kind, body);

@@ -6,6 +6,7 @@ use std::io::IoSlice;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use openconsensus::FreeSpace;
+use openconsensus_store_common::with_context;
 
 use crate::disk::DiskFile;
 use crate::file_cache::FileCache;
@@ -291,11 +292,9 @@ impl SegmentPool {
         allocator.prepare();
         let Some(old) = old else {
             let number = allocator.next_number;
-            let allocated =
-                allocator.allocate(&[], fill, &|| !lock(&self.state).is_stopped).map_err(|error| {
-                    let what = format!("cannot allocate log segment {number}: {error}");
-                    io::Error::new(error.kind(), what)
-                });
+            let allocated = allocator
+                .allocate(&[], fill, &|| !lock(&self.state).is_stopped)
+                .map_err(|error| with_context(format_args!("cannot allocate log segment {number}"), error));
             lock(&self.state).spares.push_back(allocated?);
             allocator.prepare();
             return Ok(());

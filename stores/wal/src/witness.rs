@@ -13,7 +13,7 @@ use openconsensus::{
 };
 use openconsensus_store_common::watch::{self, Watcher};
 use openconsensus_store_common::worker::{Work, Worker};
-use openconsensus_store_common::{About, OpenError, files, invalid_data};
+use openconsensus_store_common::{About, OpenError, files, invalid_data, with_context};
 
 const MAGIC: &[u8; 8] = b"OCWITNES";
 const VERSION: u32 = 1;
@@ -136,7 +136,7 @@ impl<C: TypeConfig, K: EntryCodec<C>> WitnessStorage<C> for Record<K> {
         let reading = self.files.worker.handle().read(move |dir| dir.load(group));
         Box::pin(async move {
             let meta = reading.await?.map(|bytes| decode::<C, K>(bytes.into())).transpose();
-            meta.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file_name(group))))
+            meta.map_err(|error| with_context(file_name(group), error))
         })
     }
 

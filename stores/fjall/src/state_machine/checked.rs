@@ -65,7 +65,7 @@ impl<C: SendConfig> Checked<C> {
         if let Some(name) = undeclared_table(&layers).map_err(io)? {
             let declared: Vec<_> = layers.declared.iter().map(|table| table.name()).collect();
             let (found, supported) = (format!("rows in a table {name:?}"), format!("only {declared:?}"));
-            return Err(OpenError::UnsupportedFormat { file: path.into(), found, supported });
+            return Err(about.unsupported(found, supported));
         }
         load_sessions(&Arc::new(layers.clone()).at(0), codec).map_err(io)?;
         let checked = Self { directory, header, layers, applied, codec, folder, options: options.clone() };

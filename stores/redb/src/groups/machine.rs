@@ -12,13 +12,14 @@ use openconsensus::{
 use openconsensus_store_state::snapshot::content::with_row_digest;
 use openconsensus_store_state::{BoxError, SendConfig, misuse, protocol};
 use openconsensus_wal::lifecycle::Claim;
+use pollster::block_on;
 
 use super::Store;
 use super::backend::Replica;
 use super::snapshots::Snapshots;
 use super::writer::Work;
 use crate::application::Transaction;
-use crate::reader::{StateReader, block_on};
+use crate::reader::StateReader;
 use crate::scope::Scope;
 use crate::state_machine::content;
 use crate::state_machine::records::get_applied;

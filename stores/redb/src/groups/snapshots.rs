@@ -9,6 +9,7 @@ use openconsensus_store_common::files;
 use openconsensus_store_state::protocol::{self, Backend, Failure, SnapshotDir};
 use openconsensus_store_state::snapshot::{Built, Current, Unfinished};
 use openconsensus_store_state::{BoxError, SendConfig};
+use pollster::block_on;
 use redb::ReadTransaction;
 
 use super::backend::Replica;
@@ -16,7 +17,6 @@ use super::lock;
 use super::states::States;
 use crate::application::Transaction;
 use crate::error::{io_error, io_error_from_box};
-use crate::reader::block_on;
 use crate::scope::Scope;
 use crate::state_machine::content;
 use crate::state_machine::records::{get_applied, get_current, put_applied, put_current};

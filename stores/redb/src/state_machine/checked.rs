@@ -16,6 +16,7 @@ use crate::options::Options;
 use crate::scope::Scope;
 use crate::verified::VerifiedDatabase;
 
+use super::encodings::Marks;
 use super::opened::read_opened;
 use super::records::{KIND, put_applied};
 use super::tables::{TableChanges, check_sessions, declared_tables};
@@ -54,6 +55,7 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
             let opening = Opening { kind: KIND, codec: codec.name, identity, cache_bytes, is_checked };
             let verified = opening.open(location, |transaction| {
                 put_applied(transaction, Scope::Whole, codec, &AppliedState::default())?;
+                Marks::of(&tables).store(transaction).map_err(io_error)?;
                 tables.iter().try_for_each(|table| table.create(transaction, Scope::Whole).map_err(io_error))
             })?;
             let transaction = verified.database().begin_read().map_err(|error| about.redb(error))?;

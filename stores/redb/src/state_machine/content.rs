@@ -6,10 +6,13 @@ use openconsensus::StateDigest;
 use openconsensus_store_state::snapshot::content::{
     RowDigest, TableDigest, TableHead, TableReader, TableWriter,
 };
+use openconsensus_store_state::unsupported;
 use redb::ReadTransaction;
 
 use crate::application::StateTable;
 use crate::scope::Scope;
+
+use super::encodings::{snapshot_remedy, snapshot_types};
 
 /// An install writes about this much in one transaction. redb then computes the checksums of the pages while they
 /// are in its cache, and the batches of other groups run in between.
@@ -29,7 +32,7 @@ pub(crate) fn dump(
 ) -> io::Result<()> {
     let mut writer = TableWriter::new(output, is_wanted);
     for table in tables {
-        let (key, value) = table.types();
+        let (key, value) = snapshot_types(table);
         writer.table(table.name(), &key, &value)?;
         table.dump(transaction, scope, &mut |key, value| writer.pair(key, value))?;
     }
@@ -83,6 +86,12 @@ fn next_batch(content: &mut TableReader<impl Read>) -> io::Result<Option<(Pairs,
 /// Finds the declaration of a snapshot's table.
 fn position(tables: &[StateTable], head: &TableHead) -> io::Result<usize> {
     let at = tables.iter().position(|table| table.name() == head.name).ok_or_else(|| head.undeclared())?;
-    let (key, value) = tables[at].types();
+    if let Some(remedy) = snapshot_remedy(&tables[at], &head.types) {
+        return Err(unsupported(format!(
+            "the snapshot has a table {:?} in another encoding; {remedy}",
+            head.name
+        )));
+    }
+    let (key, value) = snapshot_types(&tables[at]);
     head.check_types(&key, &value).map(|()| at)
 }

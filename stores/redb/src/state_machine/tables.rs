@@ -17,6 +17,8 @@ use crate::database::META;
 use crate::error::{About, AboutRedb, OpenError, io_error};
 use crate::scope::Scope;
 
+use super::encodings::{MARKS, Marks, explain};
+
 /// The session rows. They are part of the state, like the application's tables.
 pub(crate) const SESSIONS: TableDefinition<'_, &[u8; 24], &[u8]> =
     TableDefinition::new("openconsensus.sessions");
@@ -40,37 +42,41 @@ pub(crate) struct TableChanges {
     undeclared: Vec<UntypedTableHandle>,
     /// The states that lack a table.
     incomplete: Vec<Scope>,
+    /// The marks of the declared tables, if the file has others.
+    marks: Option<Marks>,
 }
 
 impl TableChanges {
-    /// Rejects a table of other types, and an undeclared table that has rows: snapshots would omit them.
+    /// Rejects a table of other types or another encoding, and an undeclared table that has rows: snapshots would omit them.
     pub(crate) fn plan(
         transaction: &ReadTransaction,
         scopes: &[Scope],
         tables: &[StateTable],
         about: About<'_>,
     ) -> Result<Self, OpenError> {
-        let mut changes = Self { undeclared: Vec::new(), incomplete: Vec::new() };
+        let stored_marks = Marks::read(transaction).map_err(|error| about.redb(error))?;
+        let marks = Some(Marks::of(tables)).filter(|marks| *marks != stored_marks);
+        let mut changes = Self { undeclared: Vec::new(), incomplete: Vec::new(), marks };
         let names = |scope: Scope| tables.iter().map(move |table| scope.name(table.name()));
         let declared: BTreeSet<_> = scopes.iter().copied().flat_map(names).collect();
         for stored in transaction.list_tables().map_err(|error| about.redb(error))? {
             let name = stored.name();
-            if name == META.name() || declared.contains(name) {
+            if name == META.name() || name == MARKS.name() || declared.contains(name) {
                 continue;
             }
             let table = transaction.open_untyped_table(stored.clone()).map_err(|error| about.redb(error))?;
             if !Scope::is_staged(name) && !table.is_empty().map_err(|error| about.redb(error))? {
-                return Err(OpenError::UnsupportedFormat {
-                    file: about.0.into(),
-                    found: format!("rows in a table {name:?}"),
-                    supported: format!("only {tables:?}"),
-                });
+                return Err(
+                    about.unsupported(format!("rows in a table {name:?}"), format!("only {tables:?}"))
+                );
             }
             changes.undeclared.push(stored);
         }
         for scope in scopes {
             for table in tables {
-                if !table.exists(transaction, *scope).map_err(|error| about.redb(error))? {
+                if table.exists(transaction, *scope).map_err(|error| explain(error, about))? {
+                    stored_marks.check(table, transaction, *scope, about)?;
+                } else {
                     changes.incomplete.push(*scope);
                 }
             }
@@ -81,7 +87,7 @@ impl TableChanges {
 
     /// Creates the missing tables. Deletes the undeclared ones, so that a later version can declare them with other types.
     pub(crate) fn apply(self, database: &Database, tables: &[StateTable]) -> Result<(), redb::Error> {
-        if self.undeclared.is_empty() && self.incomplete.is_empty() {
+        if self.undeclared.is_empty() && self.incomplete.is_empty() && self.marks.is_none() {
             return Ok(());
         }
         let mut transaction = database.begin_write()?;
@@ -91,6 +97,9 @@ impl TableChanges {
         }
         for scope in self.incomplete {
             tables.iter().try_for_each(|table| table.create(&transaction, scope))?;
+        }
+        if let Some(marks) = self.marks {
+            marks.store(&transaction)?;
         }
         Ok(transaction.commit()?)
     }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 
 use openconsensus::{AppliedState, LogId, SnapshotMeta};
+use openconsensus_store_common::with_context;
 
 use crate::codec::Codec;
 use crate::config::SendConfig;
@@ -89,9 +90,9 @@ impl<C: SendConfig> Current<C> {
         folder: &Folder,
         codec: &Codec<C>,
     ) -> io::Result<(SnapshotMeta<C>, SnapshotFrames)> {
-        let frames = self.open(folder, codec).map_err(|error| {
-            io::Error::new(error.kind(), format!("{}: {error}", folder.path(&self.name).display()))
-        })?;
+        let frames = self
+            .open(folder, codec)
+            .map_err(|error| with_context(folder.path(&self.name).display(), error))?;
         Ok((self.meta(), frames))
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::{About, OpenError};
-use openconsensus_store_common::{Writeback, files, room};
+use openconsensus_store_common::{Writeback, files, room, with_context};
 
 /// Free space is checked again after this many bytes of a snapshot.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
@@ -102,10 +102,7 @@ impl Folder {
 
     /// Names this directory in `error`, which a store would otherwise report under the path of its state. Keeps the kind.
     fn failed(&self, action: &str, error: io::Error) -> io::Error {
-        io::Error::new(
-            error.kind(),
-            format!("cannot {action} a snapshot file in {}: {error}", self.dir.display()),
-        )
+        with_context(format_args!("cannot {action} a snapshot file in {}", self.dir.display()), error)
     }
 
     /// Whether there is a finished snapshot, current or not.

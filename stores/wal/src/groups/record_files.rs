@@ -113,7 +113,7 @@ fn read<T>(dir: &Path, name: &str, take: fn(&mut &[u8]) -> Option<T>) -> Result<
     let version = u32::from_le_bytes(*version);
     if version != VERSION {
         let (found, supported) = (format!("version {version} of the registry"), format!("version {VERSION}"));
-        return Err(OpenError::UnsupportedFormat { file, found, supported });
+        return Err(About(&file).unsupported(found, supported));
     }
     let value = take(&mut body).filter(|_| body.is_empty());
     value.ok_or_else(|| About(&file).io(invalid_data("its record is malformed")))
