@@ -68,12 +68,12 @@ gate_listings() { # The doc tests that `test` omits, among them the listings of 
   RUSTDOC=$PWD/.ci/opt-in-doc cargo test --workspace --no-fail-fast --doc
 }
 
-gate_readme() { # The README's program runs, finds its write again in a second run, and names the cause of a mistake.
+gate_readme() { # The README's program runs without a warning, finds its write again in a second run, and names the cause of a mistake.
   local program=$PWD/target/debug/map directory=target/ci/readme previous
   build_binaries map
   rm -rf "$directory" && mkdir -p "$directory"
   for previous in None 'Some("world")'; do
-    (cd "$directory" && "$program") >"$directory/output"
+    (cd "$directory" && "$program") >"$directory/output" 2>&1
     diff "$directory/output" <(echo "replaced $previous" && printf 'node %s reads Some("world")\n' 1 2 3)
   done
   # With other ports, and then without the data of the node that writes, it must fail and name the cause.

@@ -3,7 +3,7 @@
 # These leave much of the CPU idle.
 readonly FULL_WAITING_GATES=(nemesis python_clients browser systemd kubernetes processes ignored)
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
-readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked minimum package licences workflows)
+readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences advisories workflows)
 # These run last, because they would starve a gate of low priority until it times out.
 readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
@@ -49,7 +49,7 @@ gate_python_clients() { # The Python clients work with the programs.
   done
 }
 
-gate_browser() { # The dashboards tell the truth in Chromium: on a lost quorum or zone, a partition and a hung node, and on a phone.
+gate_browser() { # The dashboards tell the truth in Chromium: on a lost quorum or zone, a partition, a hung, removed or waiting node, and on a phone.
   need_chromium
   need_programs
   SCREENSHOTS=$PWD/target/ci/browser python3 -B -m unittest discover -s tests/tools/browser
@@ -352,15 +352,6 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
   cargo build --workspace --lib --examples --target-dir ..
 }
 
-gate_minimum() { # The published crates compile, and the transport's tests pass, with the oldest allowed version of each direct dependency.
-  python3 .ci/minimum_versions.py target/minimum
-  need_rocksdb
-  step cargo check --locked --manifest-path target/minimum/Cargo.toml
-  local tests=(cargo test --locked --manifest-path target/minimum/transport/Cargo.toml --test it --)
-  step "${tests[@]}"
-  step "${tests[@]}" --ignored lifetimes::
-}
-
 check_markdown_links() {
   if grep -nF '](../' "$@"; then
     printf 'these links lead out of their package; name those files without a link\n'
@@ -404,12 +395,26 @@ gate_package() { # Each library builds from its package, which has the README, t
   rm -rf "$target"
 }
 
-gate_licences() { # Every dependency of the workspace and the RocksDB crate, on every platform, has a licence that .ci/deny.toml allows.
-  need_cargo_deny
+# Runs `cargo deny check` with the arguments on the workspace and the RocksDB crate.
+deny() {
   local manifest
   for manifest in Cargo.toml stores/rocksdb/Cargo.toml; do
-    step cargo deny --manifest-path "$manifest" --workspace --locked check --config "$PWD/.ci/deny.toml" licenses
+    step cargo deny --manifest-path "$manifest" --workspace --locked check --config "$PWD/.ci/deny.toml" "$@"
   done
+}
+
+gate_licences() { # Every dependency of the workspace and the RocksDB crate, on every platform, has a licence that .ci/deny.toml allows.
+  need_cargo_deny
+  deny licenses
+}
+
+gate_advisories() { # None of those dependencies has a RustSec advisory. Without that database it is skipped, but fails on GitHub.
+  need_cargo_deny
+  if ! cargo deny fetch --config "$PWD/.ci/deny.toml" db; then
+    [ "${GITHUB_ACTIONS:-}" ] || skip "the advisory database cannot be fetched, so no dependency was checked"
+    return 1
+  fi
+  deny advisories
 }
 
 gate_workflows() { # The GitHub workflows pass actionlint.

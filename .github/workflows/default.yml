@@ -1,4 +1,4 @@
-# Runs the default tier for each change.
+# Runs the default tier and the check for advisories for each change.
 name: default
 
 on:
@@ -17,3 +17,8 @@ concurrency:
 jobs:
   default:
     uses: ./.github/workflows/run.yml
+
+  advisories:
+    uses: ./.github/workflows/run.yml
+    with:
+      gate: advisories

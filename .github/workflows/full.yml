@@ -17,7 +17,7 @@ jobs:
     outputs:
       gates: ${{ steps.list.outputs.gates }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list

@@ -32,7 +32,7 @@ jobs:
         !target/debug/build/lease
         !target/debug/build/shards
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # `upgrade` and `kubernetes` build earlier releases.
           fetch-depth: 0
@@ -52,14 +52,14 @@ jobs:
 
       - name: Install micromamba
         if: inputs.gate
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
 
       # All jobs share one cache, because GitHub evicts a repository's caches beyond 10 GB.
       - name: Restore the compiled dependencies
         id: cache
-        uses: actions/cache/restore@v5
+        uses: actions/cache/restore@v6
         with:
           key: debug-${{ env.RUST }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
           path: ${{ env.CACHED }}
@@ -69,14 +69,14 @@ jobs:
       # The default tier builds every dependency, and every branch can read the caches of main.
       - name: Save the compiled dependencies
         if: inputs.gate == '' && github.ref == 'refs/heads/main' && steps.cache.outputs.cache-hit != 'true'
-        uses: actions/cache/save@v5
+        uses: actions/cache/save@v6
         with:
           key: ${{ steps.cache.outputs.cache-primary-key }}
           path: ${{ env.CACHED }}
 
       - name: Keep the logs
         if: failure()
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ env.NAME }}
           path: target/ci/**/*.log
