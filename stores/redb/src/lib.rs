@@ -53,6 +53,8 @@
 //! schema version, another codec, an undecodable log entry, a table of other types, or rows in an undeclared table. Installing such a
 //! snapshot fails with [`Unsupported`](std::io::ErrorKind::Unsupported) and leaves the state unchanged.
 //!
+//! A table that redb 4 wrote may need [`Legacy`](redb::Legacy) or [`StateTable::with_legacy_encoding`]. The error then says so.
+//!
 //! A new version of an application may declare more tables. While they are empty, the older version still opens the state and installs
 //! its snapshots.
 

@@ -10,6 +10,7 @@ mod messages;
 mod msgpack;
 mod placement;
 mod protobuf;
+mod redb4;
 mod stored;
 mod stores;
 mod wire;
