@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::atomic_file::{AtomicFile, is_descriptor};
 use crate::format::Format;
-use crate::import::lines::LINE_BYTES_MAX;
+use crate::import::LINE_BYTES_MAX;
 use crate::outcome::{Exit, Failure, Result};
 use crate::progress::Progress;
 use crate::stderr;
@@ -14,12 +14,15 @@ use crate::stderr;
 /// The options of an export.
 #[derive(Clone, Debug, clap::Args)]
 pub struct OutputArgs {
-    /// The file, which is replaced if it exists; `-` for standard output
+    /// The file; `-` for standard output
     #[arg(default_value = "-")]
     file: PathBuf,
     /// The line format. Default: JSON lines for .jsonl, .ndjson and .json, otherwise tab-separated
     #[arg(long)]
     format: Option<Format>,
+    /// Replace the file if it has content
+    #[arg(long)]
+    overwrite: bool,
 }
 
 /// An export in progress. Dropping it leaves no file.
@@ -33,7 +36,7 @@ pub struct Export {
 }
 
 enum Target {
-    File(AtomicFile),
+    File { file: AtomicFile, path: PathBuf, overwrite: bool },
     Stream(Box<dyn Write + Send>),
 }
 
@@ -42,8 +45,8 @@ impl Export {
     ///
     /// # Errors
     ///
-    /// It cannot be written.
-    pub fn create(OutputArgs { file, format }: &OutputArgs) -> Result<Self> {
+    /// It cannot be written, or it is a file with content and `--overwrite` is absent.
+    pub fn create(OutputArgs { file, format, overwrite }: &OutputArgs) -> Result<Self> {
         let is_stdout = file == Path::new("-") || file == Path::new("/dev/stdout");
         let name = if is_stdout { "standard output".into() } else { file.display().to_string() };
         let target = if is_stdout {
@@ -51,7 +54,9 @@ impl Export {
         } else if is_stream(file) {
             File::options().append(true).open(file).map(|stream| Target::Stream(Box::new(stream)))
         } else {
-            AtomicFile::create(file).map(Target::File)
+            check_replaceable(file, *overwrite)?;
+            let path = file.clone();
+            AtomicFile::create(file).map(|file| Target::File { file, path, overwrite: *overwrite })
         };
         let target = target.map_err(|error| cannot_write(&name, &error))?;
         let is_shown = is_stdout && io::stdout().is_terminal();
@@ -69,14 +74,14 @@ impl Export {
         let mut lines = Vec::new();
         for (key, value) in page {
             let start = lines.len();
-            self.format.write_pair(&mut lines, key.as_ref(), value)?;
+            self.format.write_pair(&mut lines, key.as_ref(), value, self.pairs == 0)?;
+            self.pairs += 1;
             self.longest_line = self.longest_line.max(lines.len() - start);
         }
         let written = match &mut self.target {
-            Target::File(file) => file.write_all(&lines),
+            Target::File { file, .. } => file.write_all(&lines),
             Target::Stream(stream) => stream.write_all(&lines).and_then(|()| stream.flush()),
         };
-        self.pairs += page.len() as u64;
         self.progress.advance(page.len() as u64);
         written.map_err(|error| cannot_write(&self.name, &error))
     }
@@ -85,10 +90,11 @@ impl Export {
     ///
     /// # Errors
     ///
-    /// Those of the file system.
+    /// Those of the file system, or another program has written the file meanwhile.
     pub fn finish(self) -> Result<Exit> {
         self.progress.finish();
-        if let Target::File(file) = self.target {
+        if let Target::File { file, path, overwrite } = self.target {
+            check_replaceable(&path, overwrite)?;
             file.commit().map_err(|error| cannot_write(&self.name, &error))?;
             stderr::line(format_args!("exported {} pairs to {}", self.pairs, self.name));
         }
@@ -97,6 +103,17 @@ impl Export {
         }
         Ok(Exit::Done)
     }
+}
+
+/// An empty file, such as `mktemp` creates, has nothing to lose.
+fn check_replaceable(path: &Path, overwrite: bool) -> Result<()> {
+    if !overwrite && path.metadata().is_ok_and(|found| found.is_file() && 0 < found.len()) {
+        return Err(Failure::refused(format!(
+            "{} exists, and stays unchanged: name another file, or pass --overwrite to replace it",
+            path.display()
+        )));
+    }
+    Ok(())
 }
 
 fn is_stream(path: &Path) -> bool {

@@ -1,8 +1,9 @@
 //! The file and display formats of keys and values: tab-separated lines and JSON lines.
 //!
 //! **Tab-separated**: `key<TAB>value`, one pair a line. In both, a backslash begins an escape: `\t`, `\n`, `\r`, `\\`,
-//! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`. So is the
-//! start of a field that an import could take for a spreadsheet's quoted cell or for a Windows path.
+//! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`. So is a
+//! quote at the start of a field. Other programs write backslashes as data, so a line that has an escape, or that could be a
+//! header, ends with a third column: `#escaped`.
 //!
 //! **JSON lines**: `{"key": "...", "value": "..."}`, one object a line. A value that is not UTF-8 is written in
 //! hexadecimal as `"value_hex": "00ff"` in place of `"value"`, and such a key as `"key_hex"`.
@@ -13,12 +14,12 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ambiguity::{Quoting, has_windows_path};
 pub use crate::outcome::printable;
 
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-pub(crate) const BARE_CARRIAGE_RETURN: &str =
-    r"a carriage return alone is not a line end: convert the input with tr '\r' '\n'";
+pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// The third column of a line that is a pair with escapes. It is on each such line, so that it survives `grep`, `sort` and
+/// `split`, and says nothing about lines from another source.
+pub(crate) const EXPORT_MARK: &str = "#escaped";
 
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
@@ -32,10 +33,20 @@ pub enum Keys {
     Bytes,
 }
 
+impl Keys {
+    pub(crate) fn check(self, key: &[u8]) -> Result<(), String> {
+        match self {
+            Self::Text if key.is_empty() => Err("the key is empty".into()),
+            Self::Text if str::from_utf8(key).is_err() => Err("the key is not UTF-8".into()),
+            Self::Text | Self::Bytes => Ok(()),
+        }
+    }
+}
+
 /// How pairs are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// `key<TAB>value`, with backslash escapes.
+    /// `key<TAB>value`.
     Tsv,
     /// `{"key": "...", "value": "..."}`.
     Jsonl,
@@ -55,18 +66,32 @@ impl Format {
         }
     }
 
-    /// Writes one line.
+    /// Writes one line, which may be the first of its file.
     ///
     /// # Errors
     ///
     /// Those of `out`.
     pub fn write_line(self, out: &mut impl io::Write, key: &str, value: &[u8]) -> io::Result<()> {
-        self.write_pair(out, key.as_bytes(), value)
+        self.write_pair(out, key.as_bytes(), value, true)
     }
 
-    pub(crate) fn write_pair(self, out: &mut impl io::Write, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub(crate) fn write_pair(
+        self,
+        out: &mut impl io::Write,
+        key: &[u8],
+        value: &[u8],
+        is_first: bool,
+    ) -> io::Result<()> {
         match self {
-            Self::Tsv => writeln!(out, "{}\t{}", unambiguous(key), unambiguous(value)),
+            Self::Tsv => {
+                let line = format!("{}\t{}", escape_cell(key), escape_cell(value));
+                let may_be_title_or_blank = value.is_empty() && (is_first || key.is_empty());
+                if line.contains('\\') || names_columns(key, value) || may_be_title_or_blank {
+                    writeln!(out, "{line}\t{EXPORT_MARK}")
+                } else {
+                    writeln!(out, "{line}")
+                }
+            }
             Self::Jsonl => {
                 let mut json = serde_json::Serializer::with_formatter(&mut *out, NoControls);
                 JsonLine::of(key, value).serialize(&mut json).map_err(io::Error::from)?;
@@ -74,76 +99,16 @@ impl Format {
             }
         }
     }
-
-    /// Reads one line, without its line end.
-    ///
-    /// # Errors
-    ///
-    /// The line is malformed.
-    pub fn parse_line(self, line: &[u8], backslashes: Backslashes) -> Result<(String, Vec<u8>), String> {
-        let (key, value) = self.parse_pair(line, backslashes, Keys::Text)?;
-        Ok((String::from_utf8(key).map_err(|error| error.to_string())?, value))
-    }
-
-    pub(crate) fn parse_pair(
-        self,
-        line: &[u8],
-        backslashes: Backslashes,
-        keys: Keys,
-    ) -> Result<Pair, String> {
-        let parsed = match self {
-            Self::Tsv => parse_tsv(line, backslashes),
-            Self::Jsonl => parse_json(line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)),
-        };
-        // The reason may quote the line.
-        let (key, value) = parsed.map_err(|reason| printable(&format!("{reason:.300}")))?;
-        match keys {
-            Keys::Text if key.is_empty() => Err("the key is empty".into()),
-            Keys::Text if str::from_utf8(&key).is_err() => Err("the key is not UTF-8".into()),
-            Keys::Text | Keys::Bytes => Ok((key, value)),
-        }
-    }
 }
 
-/// What a backslash in a tab-separated line means.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backslashes {
-    /// It begins an escape.
-    Escape,
-    /// It is literal, and everything after the first tab is the value.
-    Literal,
+/// Whether a pair has the names of the format's columns, in either order.
+pub(crate) fn names_columns(first: &[u8], second: &[u8]) -> bool {
+    is_header(first, second) || is_header(second, first)
 }
 
-fn parse_tsv(line: &[u8], backslashes: Backslashes) -> Result<Pair, String> {
-    let Some(tab) = line.iter().position(|byte| *byte == b'\t') else {
-        let hint = if line.starts_with(b"{") {
-            "; for JSON lines, pass --format jsonl"
-        } else if line.iter().any(|byte| b",;".contains(byte)) {
-            "; if this is CSV, save it as tab-separated text"
-        } else {
-            ""
-        };
-        return Err(format!("there is no tab between key and value{hint}"));
-    };
-    let (key, value) = (&line[..tab], &line[tab + 1..]);
-    // Either files were concatenated, or the mark belongs to the key.
-    if key.starts_with(BYTE_ORDER_MARK) {
-        return Err(r"the key starts with a byte-order mark: remove it, or write it as \xef\xbb\xbf".into());
-    }
-    if str::from_utf8(key).is_err() {
-        return Err("the key is not UTF-8: convert the input to UTF-8".into());
-    }
-    let has_tab = value.contains(&b'\t');
-    if has_tab && value.split(|byte| *byte == b'\r').skip(1).any(|rest| rest.contains(&b'\t')) {
-        return Err(BARE_CARRIAGE_RETURN.into());
-    }
-    match backslashes {
-        Backslashes::Literal => Ok((key.to_vec(), value.to_vec())),
-        Backslashes::Escape if has_tab => {
-            Err(r"there is more than one tab: keep two columns, and write a tab in a value as \t".into())
-        }
-        Backslashes::Escape => Ok((unescape(key)?, unescape(value)?)),
-    }
+/// Whether the cells read `key` and `value`.
+pub(crate) fn is_header(key: &[u8], value: &[u8]) -> bool {
+    key.trim_ascii().eq_ignore_ascii_case(b"key") && value.trim_ascii().eq_ignore_ascii_case(b"value")
 }
 
 /// One JSON line.
@@ -188,16 +153,15 @@ impl serde_json::ser::Formatter for NoControls {
     }
 }
 
-fn parse_json(line: &[u8]) -> Result<Pair, String> {
+/// Reads one JSON line.
+pub(crate) fn parse_json(line: &[u8]) -> Result<Pair, String> {
     // serde would take the elements of an array for the fields.
     if line.trim_ascii_start().starts_with(b"[") {
         return Err("this is a JSON array: write one object per line, for example with jq -c '.[]'".into());
     }
     let JsonLine { key, key_hex, value, value_hex } = serde_json::from_slice(line).map_err(|error| {
-        if line.contains(&b'\r') {
-            BARE_CARRIAGE_RETURN.into()
-        } else if str::from_utf8(line).is_err() {
-            "the line is not UTF-8: convert the input to UTF-8".into()
+        if str::from_utf8(line).is_err() {
+            "the line is not UTF-8: pass the input's --encoding, such as windows-1252".into()
         } else {
             format!("not a JSON object with key and value: {error}")
                 .replace(" at line 1 column ", " at column ")
@@ -247,16 +211,11 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
-/// As [`escape`], in a form that an import reads without a flag.
-fn unambiguous(bytes: &[u8]) -> String {
-    let text = escape(bytes);
+/// As [`escape`], and never the start of a quoted cell.
+fn escape_cell(bytes: &[u8]) -> String {
     match bytes {
-        [first, rest @ ..]
-            if Quoting::of(text.as_bytes()) != Quoting::None || has_windows_path(text.as_bytes()) =>
-        {
-            format!(r"\x{first:02x}{}", escape(rest).replace(':', r"\x3a"))
-        }
-        _ => text,
+        [b'"', rest @ ..] => format!(r"\x22{}", escape(rest)),
+        _ => escape(bytes),
     }
 }
 
@@ -331,54 +290,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_round_trip() {
-        let values: [&[u8]; 6] = [
-            b"",
-            b"plain",
-            b"tab\tnewline\nreturn\rback\\slash",
-            b"\x00\x1b\x7f",
-            &[0xff, 0xfe, b'a'],
-            "größe".as_bytes(),
-        ];
-        for format in [Format::Tsv, Format::Jsonl] {
-            for value in values {
-                for key in ["k", "tab\tkey", "back\\slash", "ключ"] {
-                    let mut line = Vec::new();
-                    format.write_line(&mut line, key, value).unwrap();
-                    assert_eq!(line.pop(), Some(b'\n'));
-                    assert!(!line.contains(&b'\n'), "{line:?}");
-                    let parsed = format.parse_line(&line, Backslashes::Escape).unwrap();
-                    assert_eq!(parsed, (key.to_owned(), value.to_vec()));
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn malformed_tsv_reports_its_cause() {
-        let malformed: [(&[u8], &str); 8] = [
-            (b"no tab", "no tab"),
-            (b"\tvalue", "key is empty"),
-            (b"k\ta\tb", "more than one tab"),
-            (b"k\ta\\", "backslash at the end"),
-            (b"k\ta\\q", r"\q is not an escape"),
-            (b"k\t\\x1", "two hexadecimal digits"),
-            (b"k\t\\xzz", "two hexadecimal digits"),
-            (b"\xff\tvalue", "key is not UTF-8"),
-        ];
-        for (line, expected) in malformed {
-            let error = Format::Tsv.parse_line(line, Backslashes::Escape).unwrap_err();
-            assert!(error.contains(expected), "{line:?}: {error}");
-        }
-    }
-
-    #[test]
-    fn literal_backslashes_and_tabs_are_kept() {
-        let parsed = Format::Tsv.parse_line(b"k\\n\tC:\\temp\tx", Backslashes::Literal).unwrap();
-        assert_eq!(parsed, ("k\\n".to_owned(), b"C:\\temp\tx".to_vec()));
-    }
-
-    #[test]
     fn malformed_json_reports_its_cause() {
         let malformed: [(&str, &str); 7] = [
             ("{", "not a JSON object"),
@@ -390,7 +301,7 @@ mod tests {
             (r#"{"key":"k","value_hex":"0"}"#, "odd number"),
         ];
         for (line, expected) in malformed {
-            let error = Format::Jsonl.parse_line(line.as_bytes(), Backslashes::Escape).unwrap_err();
+            let error = parse_json(line.as_bytes()).unwrap_err();
             assert!(error.contains(expected), "{line}: {error}");
         }
     }
@@ -403,10 +314,6 @@ mod tests {
             format.write_line(&mut line, text, text.as_bytes()).unwrap();
             let line = str::from_utf8(line.trim_ascii_end()).unwrap();
             assert!(!line.contains(|c: char| c.is_control() && c != '\t'), "{line:?}");
-            assert_eq!(
-                format.parse_line(line.as_bytes(), Backslashes::Escape),
-                Ok((text.into(), text.into()))
-            );
         }
     }
 

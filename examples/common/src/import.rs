@@ -2,14 +2,14 @@
 
 pub mod batches;
 pub mod dialect;
-mod encoding;
-pub mod lines;
+mod pairs;
+mod records;
 mod source;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::outcome::{Exit, Failure, Result};
 use crate::progress::Progress;
 use batches::{Event, OnError, Reading, first_ambiguous_line, read_batches};
 use dialect::Dialect;
-use lines::LINE_BYTES_MAX;
+pub use records::LINE_BYTES_MAX;
 use source::Source;
 use writer::Writer;
 
@@ -125,17 +125,15 @@ pub async fn run<S: Sink>(
 
 /// Sends the batches of `source`, unless it has an ambiguous line. Blocks.
 fn check_and_read(source: Source, reading: Reading, progress: Progress, events: &mpsc::Sender<Event>) {
-    const BUFFER_BYTES: usize = 1 << 18;
     let checked = if reading.format == Format::Tsv && reading.on_error == OnError::Stop {
-        source
-            .look_ahead(|ahead| first_ambiguous_line(BufReader::with_capacity(BUFFER_BYTES, ahead), reading))
+        source.look_ahead(|ahead| first_ambiguous_line(ahead, reading))
     } else {
         Ok((None, source))
     };
     let (line, reason) = match checked {
         Ok((None, source)) => {
             let input = Input { source: source.into_reader(), progress };
-            return read_batches(BufReader::with_capacity(BUFFER_BYTES, input), reading, events);
+            return read_batches(input, reading, events);
         }
         Ok((Some((line, reason)), _)) => (line, format!("{reason}. Nothing was imported")),
         Err(error) => (1, error.to_string()),

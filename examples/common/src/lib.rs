@@ -4,7 +4,6 @@
 // The print macros panic on a closed pipe.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod ambiguity;
 pub mod compact;
 pub mod export;
 pub mod format;

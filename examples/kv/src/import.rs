@@ -1,9 +1,9 @@
 //! `kv import`. Each batch is one log entry.
 
 use clap::Args;
+pub use cli_common::import::Summary;
 pub use cli_common::import::batches::OnError;
 use cli_common::import::{BATCH_LINES_MAX, InputArgs, Sink};
-pub use cli_common::import::{Summary, lines};
 
 use crate::cli::ClientArgs;
 use crate::client::{Client, Command};

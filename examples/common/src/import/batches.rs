@@ -1,13 +1,12 @@
 //! Parses an input into batches, which are limited in lines and in bytes.
 
-use std::io::BufRead;
+use std::io::Read;
 
 use tokio::sync::mpsc::Sender;
 use tokio::sync::mpsc::error::SendError;
 
-use super::dialect::Dialect;
-use super::encoding::decode;
-use super::lines::Lines;
+use super::dialect::{Dialect, Problem};
+use super::pairs::Pairs;
 use crate::format::{Format, Keys, Pair};
 
 /// Maximum bytes of keys and values in a batch. A larger pair is a batch of its own.
@@ -57,7 +56,7 @@ pub enum OnError {
 pub struct Reading {
     /// The line format.
     pub format: Format,
-    /// What an ambiguous tab-separated line means.
+    /// How the input was written.
     pub dialect: Dialect,
     /// Which keys are well formed.
     pub keys: Keys,
@@ -70,38 +69,25 @@ pub struct Reading {
 }
 
 /// Reads `input` to its end, or until the receiver is dropped. Blocks.
-pub fn read_batches(input: impl BufRead, reading: Reading, events: &Sender<Event>) {
+pub fn read_batches(input: impl Read, reading: Reading, events: &Sender<Event>) {
     // The receiver is gone if the import has failed.
     let _ = read_until_closed(input, reading, events);
 }
 
 fn read_until_closed(
-    input: impl BufRead,
+    input: impl Read,
     reading: Reading,
     events: &Sender<Event>,
 ) -> Result<(), SendError<Event>> {
-    let failed =
-        |line, error: std::io::Error| events.blocking_send(Event::Failed { line, reason: error.to_string() });
-    let input = match decode(input) {
-        Ok(input) => input,
-        Err(error) => return failed(1, error),
+    let failed = |line, reason| events.blocking_send(Event::Failed { line, reason });
+    let pairs = match Pairs::new(input, reading) {
+        Ok(pairs) => pairs,
+        Err(error) => return failed(1, error.to_string()),
     };
     let mut batch = Batch::default();
-    let mut lines = Lines::with_limit(input, reading.line_bytes);
-    for line in 1.. {
-        let Some(read) = lines.next() else { break };
-        let text = match read {
-            Ok(read) => read.text,
-            Err(error) => return batch.send(events).and_then(|()| failed(line, error)),
-        };
-        let parsed = match reading.parse(text, lines.has_crlf) {
-            Parsed::Blank => continue,
-            Parsed::Pair(pair) => Ok(pair),
-            Parsed::Malformed(reason) => Err(reason),
-            Parsed::Ambiguous(reason) => Err(reason.to_owned()),
-        };
-        match (parsed, reading.on_error) {
-            (Ok(pair), _) => {
+    for (line, parsed) in pairs {
+        let reason = match parsed {
+            Ok(pair) => {
                 let bytes = pair.0.len() + pair.1.len();
                 if BATCH_BYTES_MAX < batch.bytes + bytes {
                     batch.send(events)?;
@@ -111,9 +97,17 @@ fn read_until_closed(
                 if reading.batch_lines <= batch.pairs.len() || BATCH_BYTES_MAX <= batch.bytes {
                     batch.send(events)?;
                 }
+                continue;
             }
-            (Err(reason), OnError::Continue) => events.blocking_send(Event::Malformed { line, reason })?,
-            (Err(reason), OnError::Stop) => {
+            Err(Problem::Malformed(reason)) => reason,
+            Err(Problem::Ambiguous(reason)) => reason.to_owned(),
+            Err(Problem::Unreadable(reason)) => {
+                return batch.send(events).and_then(|()| failed(line, reason));
+            }
+        };
+        match reading.on_error {
+            OnError::Continue => events.blocking_send(Event::Malformed { line, reason })?,
+            OnError::Stop => {
                 batch.send(events)?;
                 return events.blocking_send(Event::Malformed { line, reason });
             }
@@ -123,42 +117,10 @@ fn read_until_closed(
 }
 
 /// The number of the ambiguous line at which an import of `input` would stop, and the reason.
-pub(super) fn first_ambiguous_line(input: impl BufRead, reading: Reading) -> Option<(u64, &'static str)> {
-    let mut lines = Lines::with_limit(decode(input).ok()?, reading.line_bytes);
-    loop {
-        let line = lines.next()?.ok()?;
-        match reading.parse(line.text, lines.has_crlf) {
-            Parsed::Blank | Parsed::Pair(_) => {}
-            Parsed::Malformed(_) => return None,
-            Parsed::Ambiguous(reason) => return Some((line.number, reason)),
-        }
-    }
-}
-
-enum Parsed {
-    /// Only whitespace, and not the export of a pair of whitespace.
-    Blank,
-    Pair(Pair),
-    Malformed(String),
-    Ambiguous(&'static str),
-}
-
-impl Reading {
-    fn parse(&self, line: Result<Vec<u8>, String>, has_crlf: bool) -> Parsed {
-        let line = match line {
-            Ok(line) => line,
-            Err(reason) => return Parsed::Malformed(reason),
-        };
-        let resolved = match self.format {
-            Format::Tsv => self.dialect.resolve(&line, has_crlf),
-            Format::Jsonl => Ok(line[..].into()),
-        };
-        match resolved.map(|line| self.format.parse_pair(&line, self.dialect.backslashes(), self.keys)) {
-            Ok(Ok(pair)) => Parsed::Pair(pair),
-            Ok(Err(_)) if line.trim_ascii().is_empty() => Parsed::Blank,
-            Ok(Err(reason)) => Parsed::Malformed(reason),
-            Err(reason) => Parsed::Ambiguous(reason),
-        }
+pub(super) fn first_ambiguous_line(input: impl Read, reading: Reading) -> Option<(u64, &'static str)> {
+    match Pairs::new(input, reading).ok()?.find_map(|(line, parsed)| Some((line, parsed.err()?)))? {
+        (line, Problem::Ambiguous(reason)) => Some((line, reason)),
+        (_, Problem::Malformed(_) | Problem::Unreadable(_)) => None,
     }
 }
 

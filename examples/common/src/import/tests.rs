@@ -1,17 +1,19 @@
 //! Tests imports into an in-memory store.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
 use std::sync::{Arc, Mutex};
 
 use clap::{Args, FromArgMatches};
 use fastrand::Rng;
 
 use super::batches::BATCH_BYTES_MAX;
-use super::dialect::Quotes;
 use super::*;
-use crate::export::Export;
+use crate::export::{Export, OutputArgs};
 
-const UNDECIDED: Dialect = Dialect { raw: false, escaped: false, quotes: None, binary: false };
+const UNDECIDED: Dialect =
+    Dialect { raw: false, escaped: false, quotes: None, header_lines: None, encoding: None, binary: false };
 const TSV: Reading = Reading {
     format: Format::Tsv,
     dialect: UNDECIDED,
@@ -25,10 +27,15 @@ const ESCAPED: Reading = Reading { dialect: Dialect { escaped: true, ..UNDECIDED
 const JSON: Reading = Reading { format: Format::Jsonl, ..TSV };
 const CONTINUE: Reading = Reading { on_error: OnError::Continue, ..TSV };
 
+/// Tab-separated input with these flags.
+fn with(flags: &str) -> Reading {
+    Reading { dialect: parse(flags.split_whitespace()), ..TSV }
+}
+
 /// Describes each event, with values truncated to 8 characters.
 fn read(input: impl Read, reading: Reading) -> Vec<String> {
     let (sender, mut events) = mpsc::channel(100);
-    read_batches(BufReader::new(input), reading, &sender);
+    read_batches(input, reading, &sender);
     let show = |(_, (key, value)): &(u64, Pair)| {
         format!("{}={:.8}", String::from_utf8_lossy(key), String::from_utf8_lossy(value))
     };
@@ -49,7 +56,7 @@ fn encodings_line_ends_and_blank_lines_are_not_data() {
     let json = [r#"{"key":"a","value":"1"}"#, r#"{"key":"ö","value":"🦀"}"#];
     for (reading, [first, second]) in [(TSV, ["a\t1", "ö\t🦀"]), (RAW, ["a\t1", "ö\t🦀"]), (JSON, json)]
     {
-        for end in ["\n", "\r\n", "\r\r\n", "\n\n", "\n  \r\n", "\n\t\n"] {
+        for end in ["\n", "\r\n", "\r", "\r\r\n", "\n\n", "\n  \r\n", "\n\t\n"] {
             let plain = format!("{first}{end}{second}");
             let marked = format!("\u{feff}{plain}{end}");
             let (little, big) = (utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes));
@@ -64,17 +71,28 @@ fn encodings_line_ends_and_blank_lines_are_not_data() {
 #[test]
 fn input_that_would_be_misread_is_rejected_with_its_cause() {
     let unmarked = utf16("a\t1\nb\t2\n", u16::to_le_bytes);
-    let cases: [(&[u8], Reading, &str); 10] = [
-        (b"a\t1\rb\t2\r", TSV, "carriage return"),
-        (b"a\t1\rb\t2\r", RAW, "carriage return"),
-        (b"a\t1\rb\t2\r", Reading { line_bytes: 5, ..TSV }, "carriage return"),
-        (b"{\"key\":\"a\",\"value\":\"\"}\r{}\r", JSON, "carriage return"),
+    let cases: [(&[u8], Reading, &str); 21] = [
         (br#"{"key":"a","value":"1"}"#, TSV, "--format jsonl"),
         (b"\n\xef\xbb\xbfa\t1", TSV, "byte-order mark"),
         (b"\xf6\t1", Reading { keys: Keys::Bytes, ..TSV }, "not UTF-8"),
-        (&unmarked, CONTINUE, "UTF-16"),
-        (b"\xff\xfea\0\t\0\0\xdc", CONTINUE, "surrogate"),
+        (&unmarked, CONTINUE, "utf-16le"),
+        (&unmarked, with("--binary"), "utf-16le"),
+        (b"\xff\xfea\0\t\0\0\xdc", CONTINUE, "not valid UTF-16LE"),
+        (b"a\t\x81", with("--encoding shift_jis"), "not valid Shift_JIS"),
+        (b"\xff\xfe\0\0a\0\0\0\t\0\0\0", CONTINUE, "UTF-32"),
         (b"\x1f\x8b\x08\0\na\t1\n", CONTINUE, "compressed"),
+        (b"PK\x03\x04\x14\0\na\t1\n", CONTINUE, "workbook"),
+        (b"Users\na\t1", TSV, "--header-lines"),
+        (b"value\tkey\n1\ta", TSV, "--header-lines"),
+        (b"value\tkey\n1\ta", with("--header-lines 1"), "swap the columns"),
+        (b"\tvalue", TSV, "key is empty"),
+        (b"k\ta\tb", TSV, "more than one tab"),
+        (b"k\ta\\", ESCAPED, "backslash at the end"),
+        (b"k\ta\\q", ESCAPED, r"\q is not an escape"),
+        (b"k\t\\x1", ESCAPED, "two hexadecimal digits"),
+        (b"k\t\\xzz", ESCAPED, "two hexadecimal digits"),
+        (b"k\t\"one\nl\t2\n", with("--quotes remove"), "--quotes keep"),
+        (b"k\t\"b\" or \"c\"\n", with("--quotes remove"), "--quotes keep"),
     ];
     for (input, reading, cause) in cases {
         let events = read(input, reading);
@@ -84,43 +102,99 @@ fn input_that_would_be_misread_is_rejected_with_its_cause() {
 
 #[test]
 fn ambiguous_line_is_an_error_that_names_the_flag_which_decides_it() {
-    let quotes = |quotes| Reading { dialect: Dialect { quotes: Some(quotes), ..UNDECIDED }, ..TSV };
-    let (keep, remove) = (quotes(Quotes::Keep), quotes(Quotes::Remove));
-    let binary = Reading { dialect: Dialect { binary: true, ..UNDECIDED }, ..TSV };
-    let cases: [(&[u8], &str, Reading, &str); 14] = [
-        (b"a\tC:\\temp\n", "--raw", RAW, r"a=C:\temp"),
-        (b"a\tC:\\temp\n", "--escaped", ESCAPED, "a=C:\temp"),
-        (b"a\t(d:\\new)\n", "--raw", RAW, r"a=(d:\new)"),
-        (b"a\t..\\new\n", "--raw", RAW, r"a=..\new"),
-        (b"a\t\\\\pc\\tmp\n", "--raw", RAW, r"a=\\pc\tmp"),
-        (b"a\tmy\\files\n", "--raw", RAW, r"a=my\files"),
-        (b"a\tdir\\new\r\n", "--raw", RAW, r"a=dir\new"),
-        (b"\r\ndir\\new\t1", "--raw", RAW, r"dir\new=1"),
-        (b"a\t\"\"\"hi\"\"\"\r\n", "--quotes remove", remove, "a=\"hi\""),
-        (b"\"a\"\t\"b\tc\"\n", "--quotes remove", remove, "a=b\tc"),
-        (b"a\t\"\"\n", "--quotes remove", remove, "a="),
-        (b"a\t\"hi\"\n", "--quotes keep", keep, "a=\"hi\""),
-        (b"a\t\"one\n", "--quotes keep", keep, "a=\"one"),
-        (b"a\tM\xfcller\n", "--binary", binary, "a=M\u{fffd}ller"),
+    let cases: [(&[u8], &str, &str); 20] = [
+        (b"a\tCORP\\tom\n", "--raw", r"a=CORP\tom"),
+        (b"a\tCORP\\tom\n", "--escaped", "a=CORP\tom"),
+        (b"a\t[\"\\n\"]\n", "--raw", r#"a=["\n"]"#),
+        (b"a\t\\\\pc\\tmp\n", "--raw", r"a=\\pc\tmp"),
+        (b"a\tmy\\files\n", "--raw", r"a=my\files"),
+        (b"\r\ndir\\new\t1", "--raw", r"dir\new=1"),
+        (b"a\t\"\"\"hi\"\"\"\r\n", "--quotes remove", "a=\"hi\""),
+        (b"\"a\"\t\"b\tc\"\n", "--quotes remove", "a=b\tc"),
+        (b"a\t\"one\ntwo\"\r\nb\t\"\"\r\n", "--quotes remove", "a=one\ntwo b="),
+        (b"a\t\"hi\"\n", "--quotes keep", "a=\"hi\""),
+        (b"a\t\"one\n", "--quotes keep", "a=\"one"),
+        (b"a\tM\xfcller\n", "--binary", "a=M\u{fffd}ller"),
+        (b"a\tb\0\n", "--binary", "a=b\0"),
+        (b"a\tM\xfcller\n", "--encoding windows-1252", "a=Müller"),
+        (b"key\tvalue\r\na\t1\r\n", "--header-lines 1", "a=1"),
+        (b"key\tvalue\r\na\t1\r\n", "--header-lines 0", "key=value a=1"),
+        (b"Key\tValue\na\t1\n\xef\xbb\xbfKey\tValue\nb\t2\n", "--header-lines 1", "a=1 b=2"),
+        (b"Users\t\r\n\t\r\nname\tcity\r\na\t1\r\nname\tcity\r\n", "--header-lines 3", "a=1"),
+        (b"a\t\nb\t\n", "--header-lines 0", "a= b="),
+        (b"\n\nUsers\t\na\t1", "--header-lines 3", "a=1"),
     ];
-    for (input, flag, decided, pair) in cases {
-        let events = read(input, TSV);
+    for (input, flags, pairs) in cases {
+        let (events, flag) = (read(input, TSV), flags.split(' ').next().unwrap());
         assert!(matches!(&events[..], [only] if only.contains(flag)), "{input:?}: {events:?}");
         assert!(first_ambiguous_line(input, TSV).is_some(), "{input:?}");
-        assert_eq!(read(input, decided), [pair]);
+        assert_eq!(read(input, with(flags)), [pairs]);
     }
     // One flag does not decide another's question.
     assert!(read(&b"a\t\"hi\"\n"[..], RAW)[0].contains("--quotes"));
-    assert!(read(&b"a\t\"dir\\new\"\n"[..], remove)[0].contains("--raw"));
-    assert!(read(&b"a\t\"one\ntwo\"\n"[..], remove)[0].contains("JSON lines"));
-    for value in [r#"{"b":"\xfc"}"#, r#""b" or "c""#, r#"5" disk"#, r"one\ntwo", r"C:\\temp", r"to do:\nit"] {
-        assert_eq!(first_ambiguous_line(format!("a\t{value}").as_bytes(), TSV), None, "{value}");
+    assert!(read(&b"a\t\"dir\\new\"\n"[..], with("--quotes remove"))[0].contains("--raw"));
+    assert!(read(&b"Users\t\nkey\tvalue\n"[..], with("--header-lines 1"))[0].starts_with("malformed 2"));
+    for value in [r#"{"b":"c"}"#, r#"5" disk"#, "", "\u{fffd}"] {
+        assert_eq!(first_ambiguous_line(format!("a\t1\nb\t{value}").as_bytes(), TSV), None, "{value}");
+    }
+}
+
+#[test]
+fn raw_keeps_backslashes_and_tabs() {
+    assert_eq!(read(&b"k\\n\tC:\\t\tx"[..], RAW), ["k\\n=C:\\t\tx"]);
+}
+
+#[test]
+fn the_mark_of_an_export_decides_only_its_own_line() {
+    let input = &b"a\t1\\t2\t#escaped\nb\tCORP\\tom\n"[..];
+    assert!(matches!(first_ambiguous_line(input, TSV), Some((2, _))));
+    assert_eq!(read(input, RAW), ["a=1\t2 b=CORP\\tom"]);
+}
+
+#[test]
+fn an_empty_row_is_skipped_but_an_unmarked_export_keeps_its_empty_key() {
+    let bytes = |flags| Reading { keys: Keys::Bytes, ..with(flags) };
+    assert_eq!(read(&b"a\t1\r\n\t\r\nb\t2\r\n"[..], bytes("")), ["a=1 b=2"]);
+    assert!(read(&b"\t\na\t1\n"[..], bytes(""))[0].contains("--header-lines 0"));
+    assert_eq!(read(&b"\t\na\t1\n"[..], bytes("--header-lines 0")), ["= a=1"]);
+}
+
+/// Delivers at most so many bytes in each read.
+struct Pieces<'a>(&'a [u8], usize);
+
+impl Read for Pieces<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        (&mut self.0).take(self.1 as u64).read(out)
+    }
+}
+
+#[test]
+fn lines_keep_their_numbers_and_their_limit_however_the_input_arrives() {
+    let reading =
+        Reading { line_bytes: 8, batch_lines: 9, on_error: OnError::Continue, ..with("--quotes remove") };
+    let expected = [
+        "malformed 14: the line is longer than 8 bytes; --line-bytes sets the limit",
+        "malformed 16: there is no tab between key and value",
+    ];
+    for (end, piece) in
+        ["\n", "\r\n", "\r"].into_iter().flat_map(|end| (1..30).map(move |piece| (end, piece)))
+    {
+        let (blank, long) = (end.repeat(11), "\t9".repeat(piece));
+        let input = format!("a\t123456{blank}b\t\"1{end}2\"{end}c\t123456{long}{end}d\t4{end}wrong");
+        let events = read(Pieces(input.as_bytes(), piece), reading);
+        assert_eq!(events[..2], expected, "{input:?}");
+        assert_eq!(events[2..], [format!("a=123456 b=1{end}2 d=4")], "{input:?}");
+
+        let input = input.replace('"', "").replace(&format!("1{end}2"), &format!("1{end}"));
+        let events = read(Pieces(input.as_bytes(), piece), Reading { dialect: UNDECIDED, ..reading });
+        assert_eq!(events[..2], expected, "{input:?}");
+        assert_eq!(events[2..], ["a=123456 b=1 d=4"], "{input:?}");
     }
 }
 
 #[test]
 fn late_ambiguous_line_of_a_file_or_a_pipe_imports_nothing() {
-    let text = format!("{}last\t\"quoted\"\n", "key\tvalue\n".repeat(20_000));
+    let text = format!("{}last\t\"quoted\"\n", "a\t1\n".repeat(20_000));
     let mut file = tempfile::tempfile().unwrap();
     io::Write::write_all(&mut file, text.as_bytes()).unwrap();
     io::Seek::rewind(&mut file).unwrap();
@@ -175,6 +249,9 @@ fn an_endless_line_is_rejected_at_the_limit() {
     let mut input = io::repeat(b'x').take(1 << 20);
     assert!(read(&mut input, Reading { line_bytes: 1000, ..TSV })[0].contains("--line-bytes"));
     assert!(1_000_000 < input.limit());
+    let mut tabs = io::repeat(b'\t').take(2_000_000);
+    assert!(read(&mut tabs, RAW)[0].contains("more than 1000000 tabs"));
+    assert!(900_000 < tabs.limit());
 }
 
 #[test]
@@ -191,7 +268,11 @@ fn the_lines_before_an_error_are_imported() {
     assert_eq!(read(input, TSV), ["a=1", error]);
     assert_eq!(read(input, CONTINUE), [error, "a=1 b=2"]);
     let torn = &utf16("\u{feff}a\t1\nb\t2", u16::to_le_bytes)[..15];
-    assert_eq!(read(torn, CONTINUE), ["a=1", "failed 2: the input ends within a UTF-16 character"]);
+    let events = read(torn, TSV);
+    assert!(
+        events[0] == "a=1" && events[1].starts_with("malformed 2: the line is not valid UTF-16"),
+        "{events:?}"
+    );
 }
 
 /// Rejects more than three pairs at once, and is unavailable for the key `down`.
@@ -213,15 +294,15 @@ impl Sink for Memory {
     }
 }
 
-fn args<A: Args + FromArgMatches>(file: &std::path::Path) -> A {
-    let matches = A::augment_args(clap::Command::new("").no_binary_name(true)).get_matches_from([file]);
+fn parse<A: Args + FromArgMatches>(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> A {
+    let matches = A::augment_args(clap::Command::new("").no_binary_name(true)).get_matches_from(words);
     A::from_arg_matches(&matches).unwrap()
 }
 
-/// Random bytes, and whatever the formats and the encoding detection treat specially.
+/// Random bytes, and whatever the formats and the decoder treat specially.
 fn arbitrary(random: &mut Rng) -> Vec<u8> {
     let special =
-        b"C:|.|:|C|\t|\n|\r| |\\|\\x|\"|{|\0|a\0|\xef\xbb\xbf|\xff\xfe|\x1f\x8b|PK\x03\x04|\xc2\x85|\xf0\x9f\xa6\x80";
+        b"key|value|#escaped|\xef\xbf\xbd|\t|\n|\r| |\\|\\x|\"|{|\0|a\0|\xef\xbb\xbf|\xff\xfe|\x1f\x8b|PK\x03\x04|\xc2\x85|\xf0\x9f\xa6\x80";
     let special: Vec<_> = special.split(|byte| *byte == b'|').collect();
     let pieces = 0..random.usize(..5);
     let piece =
@@ -236,8 +317,8 @@ async fn export_and_import_round_trip() {
         let mut random = Rng::with_seed(seed);
         let pairs: Vec<Pair> =
             (0..seed * 1000).map(|_| (arbitrary(&mut random), arbitrary(&mut random))).collect();
-        let file = dir.path().join(["pairs.tsv", "pairs.jsonl"][seed as usize % 2]);
-        let mut export = Export::create(&args(&file)).unwrap();
+        let file = dir.path().join(format!("{seed}.{}", ["tsv", "jsonl"][seed as usize % 2]));
+        let mut export = Export::create(&parse([&file])).unwrap();
         pairs.chunks(100).try_for_each(|page| export.write(page)).unwrap();
         export.finish().unwrap();
         let store = Memory::default();
@@ -245,24 +326,51 @@ async fn export_and_import_round_trip() {
             assert_eq!(summary.imported, seed * 1000, "seed {seed}");
             Ok(())
         };
-        assert_eq!(run(&args(&file), store.clone(), report).await, Ok(Exit::Done), "seed {seed}");
+        assert_eq!(run(&parse([&file]), store.clone(), report).await, Ok(Exit::Done), "seed {seed}");
         assert_eq!(*store.0.lock().unwrap(), BTreeMap::from_iter(pairs), "seed {seed}");
     }
 }
 
 #[test]
-fn any_pair_can_be_the_first_of_an_export() {
+fn any_pair_can_be_the_first_of_an_export_and_no_flag_changes_it() {
     let mut random = Rng::with_seed(1);
-    for _ in 0..5000 {
-        let (pair, mut line) = ((arbitrary(&mut random), arbitrary(&mut random)), Vec::new());
-        Format::Tsv.write_pair(&mut line, &pair.0, &pair.1).unwrap();
-        let (sender, mut events) = mpsc::channel(10);
-        read_batches(&line[..], Reading { keys: Keys::Bytes, ..TSV }, &sender);
-        assert!(
-            matches!(events.try_recv(), Ok(Event::Batch(batch)) if batch.pairs == [(1, pair)]),
-            "{line:?}"
-        );
+    let readings = [TSV, RAW, ESCAPED, with("--quotes remove")];
+    let chosen = [("key", "value"), ("title", ""), ("", ""), ("\"", "\"")]
+        .map(|(key, value)| (key.into(), value.into()));
+    let pairs = chosen.into_iter().chain((0..500).map(|_| (arbitrary(&mut random), arbitrary(&mut random))));
+    for pair in pairs {
+        let mut line = Vec::new();
+        Format::Tsv.write_pair(&mut line, &pair.0, &pair.1, true).unwrap();
+        for reading in readings {
+            let mut read = pairs::Pairs::new(&line[..], Reading { keys: Keys::Bytes, ..reading }).unwrap();
+            assert!(matches!(read.next(), Some((1, Ok(found))) if found == pair), "{line:?}");
+        }
     }
+}
+
+#[test]
+fn export_replaces_content_only_if_told_to() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("pairs.tsv");
+    let (plain, overwrite): (OutputArgs, OutputArgs) =
+        (parse([&file]), parse([file.as_os_str(), "--overwrite".as_ref()]));
+    let export = |args: &OutputArgs, value: &str| {
+        let mut export = Export::create(args)?;
+        export.write(&[("a", value.into())])?;
+        export.finish()
+    };
+    fs::write(&file, "").unwrap();
+    let slower = Export::create(&plain).unwrap();
+    export(&plain, "1").unwrap();
+    for refused in [export(&plain, "2"), slower.finish()] {
+        assert!(
+            matches!(refused, Err(Failure { exit: Exit::Refused, text }) if text.contains("--overwrite"))
+        );
+        assert_eq!(fs::read_to_string(&file).unwrap(), "a\t1\n");
+    }
+    export(&overwrite, "3").unwrap();
+    assert_eq!(fs::read_to_string(&file).unwrap(), "a\t3\n");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
 }
 
 #[tokio::test]

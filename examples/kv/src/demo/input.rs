@@ -1,12 +1,12 @@
 //! The lines to import, generated or read from a file.
 
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::Path;
 
+use cli_common::import::LINE_BYTES_MAX;
 use cli_common::import::batches::{Event, OnError, Reading, read_batches};
 use cli_common::import::dialect::{Dialect, Quotes};
-use cli_common::import::lines::LINE_BYTES_MAX;
 use fastrand::Rng;
 use tokio::sync::mpsc;
 
@@ -59,14 +59,20 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
     let reading = Reading {
         format: Format::of_path(path),
         // The lines are only a load, so any reading of an ambiguous one will do.
-        dialect: Dialect { raw: false, escaped: true, quotes: Some(Quotes::Keep), binary: true },
+        dialect: Dialect {
+            raw: true,
+            quotes: Some(Quotes::Keep),
+            header_lines: Some(0),
+            binary: true,
+            ..Dialect::default()
+        },
         keys: Keys::Text,
         line_bytes: LINE_BYTES_MAX,
         batch_lines: BATCH_LINES,
         on_error: OnError::Continue,
     };
     let (sender, mut events) = mpsc::channel(16);
-    tokio::task::spawn_blocking(move || read_batches(BufReader::new(file), reading, &sender));
+    tokio::task::spawn_blocking(move || read_batches(file, reading, &sender));
     let mut input = Input::default();
     while let Some(event) = events.recv().await {
         match event {

@@ -38,7 +38,7 @@ fn binary_values_round_trip() {
 #[test]
 fn escaped_key_from_scan_can_be_read_and_deleted() {
     let cluster = Cluster::start(1, &[]);
-    cluster.kv_with_input(&["import", "-"], b"city\\x00\tv\n").ok();
+    cluster.kv_with_input(&["import", "--escaped"], b"city\\x00\tv\n").ok();
     let line = cluster.kv(&["scan", "--prefix", "city"]).ok();
     let (key, _) = line.split_once('\t').unwrap();
     cluster.kv(&["get", key]).fails(1, "absent");
@@ -87,7 +87,7 @@ fn scan_returns_range_in_order() {
 #[test]
 fn export_and_import_round_trip() {
     let cluster = Cluster::start(3, &[]);
-    let lines = "a\tplain\nb\t\\x00\\xff\nc\\tkey\tline\\nbreak\nempty\t\n";
+    let lines = "a\tplain\nb\t\\x00\\xff\t#escaped\nc\\tkey\tline\\nbreak\t#escaped\nempty\t\n";
     cluster.kv_with_input(&["import", "-"], lines.as_bytes()).ok();
     for name in ["out.tsv", "out.jsonl"] {
         let file = cluster.folder.path().join(name);
@@ -99,6 +99,7 @@ fn export_and_import_round_trip() {
             cluster.kv(&["delete", key]).ok();
         }
         assert_eq!(cluster.kv(&["export"]).ok(), "");
+        cluster.kv(&["export", file]).fails(5, "--overwrite");
         let summary = cluster.kv(&["import", file, "--json"]).json();
         assert_eq!(summary["imported"], 5);
         assert_eq!(cluster.kv(&["export"]).ok(), format!("{lines}started\tyes\n"));

@@ -61,10 +61,14 @@ async fn import_stops_when_cluster_is_unavailable() {
 #[tokio::test]
 async fn ambiguous_line_names_its_flag_and_writes_nothing() {
     let (address, script) = server(vec![]).await;
-    let cases =
-        [("C:\\temp\\new\r\n", "--raw"), ("C:\\temp\\new\n", "--raw"), ("\"one\ntwo\"\r\n", "--quotes")];
-    for (value, flag) in cases {
-        let result = import(&address, &["--batch", "1"], format!("a\t1\nb\t{value}")).await;
+    let cases = [
+        ("b\tC:\\temp\\new\r\n", "--raw"),
+        ("b\tCORP\\tom\n", "--raw"),
+        ("b\t\"one\ntwo\"\r\n", "--quotes"),
+        ("key\tvalue\n", "--header-lines"),
+    ];
+    for (line, flag) in cases {
+        let result = import(&address, &["--batch", "1"], format!("a\t1\n{line}")).await;
         assert!(result.err.contains("line 2") && result.out.contains("imported 0 lines"), "{result:?}");
         result.fails(1, flag);
     }
