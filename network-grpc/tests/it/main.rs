@@ -9,6 +9,7 @@ mod connector;
 mod lifetimes;
 mod links;
 mod messages;
+mod oversized;
 mod owner;
 mod resolver;
 mod services;

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use crate::common::*;
 
-fn batch(messages: Vec<Vec<u8>>) -> MessagesRequest {
+pub(crate) fn batch(messages: Vec<Vec<u8>>) -> MessagesRequest {
     MessagesRequest { kind: Some(messages_request::Kind::Batch(messages.concat().into())) }
 }
 
@@ -28,25 +28,25 @@ async fn client(node: &Node) -> RaftClient<Channel> {
 }
 
 /// Sends `requests` on a `Messages` call, and returns its final status.
-async fn run_call(node: &Node, requests: Vec<MessagesRequest>) -> Result<(), Status> {
+pub(crate) async fn run_call(node: &Node, requests: Vec<MessagesRequest>) -> Result<(), Status> {
     let responses = client(node).await.messages(stream::iter(requests)).await?;
     let mut responses = responses.into_inner();
     while responses.message().await?.is_some() {}
     Ok(())
 }
 
-async fn run_snapshot_call(node: &Node, kinds: Vec<install_snapshot_request::Kind>) -> Status {
+pub(crate) async fn run_snapshot_call(node: &Node, kinds: Vec<install_snapshot_request::Kind>) -> Status {
     let request = |kind| InstallSnapshotRequest { kind: Some(kind) };
     client(node).await.install_snapshot(stream::iter(kinds).map(request)).await.unwrap_err()
 }
 
-fn snapshot_start(leader: u64) -> install_snapshot_request::Kind {
+pub(crate) fn snapshot_start(leader: u64) -> install_snapshot_request::Kind {
     let request = install_snapshot(leader, None).to_bytes::<PostcardCodec>().unwrap().into();
     let start = SnapshotStart { hello: Some(hello()), request };
     install_snapshot_request::Kind::Start(start)
 }
 
-fn encoded(message: &openconsensus::Message<Blob>) -> Vec<u8> {
+pub(crate) fn encoded(message: &openconsensus::Message<Blob>) -> Vec<u8> {
     let mut bytes = Vec::new();
     BatchWriter::default().push::<_, PostcardCodec>(message, &mut bytes).unwrap();
     bytes
