@@ -44,13 +44,13 @@ pub struct Report {
     /// Members of the clusters from which its own was restored or recovered.
     #[prost(message, repeated, tag = "14")]
     pub ancestors: ::prost::alloc::vec::Vec<Ancestor>,
-    /// Unset unless requested, and before 0.1.4.
+    /// Unset unless requested.
     #[prost(message, optional, tag = "15")]
     pub links: ::core::option::Option<Links>,
     /// The number of voters that its autopilot keeps; 0 without autopilot.
     #[prost(uint64, tag = "16")]
     pub voters_target: u64,
-    /// Random for each start, so it tells a node from a copy of it. This field and the next three are unset before 0.1.5.
+    /// Random for each start, so it tells a node from a copy of it.
     #[prost(uint64, tag = "20")]
     pub run_id: u64,
     /// The voters of its latest membership.
@@ -62,7 +62,7 @@ pub struct Report {
     /// It rejects clients, or has yet to decide.
     #[prost(bool, tag = "23")]
     pub is_suspended: bool,
-    /// The clusters from which its own was restored or recovered without fencing. Empty before 0.1.7.
+    /// The clusters from which its own was restored or recovered without fencing.
     #[prost(string, repeated, tag = "24")]
     pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The nodes of which it knows that autopilot has removed them.
@@ -81,10 +81,10 @@ pub struct Links {
     /// The members to which it has a peer connection now, and itself.
     #[prost(uint64, repeated, tag = "1")]
     pub reached: ::prost::alloc::vec::Vec<u64>,
-    /// Its own start, and those of the voters that it has probed. Empty before 0.1.5.
+    /// Its own start, and those of the voters that it has probed.
     #[prost(message, repeated, tag = "2")]
     pub starts: ::prost::alloc::vec::Vec<Start>,
-    /// On a leader: the members that need a snapshot, and have failed to get one. Empty before 0.1.6.
+    /// On a leader: the members that need a snapshot, and have failed to get one.
     #[prost(uint64, repeated, tag = "3")]
     pub stranded: ::prost::alloc::vec::Vec<u64>,
 }
@@ -139,7 +139,7 @@ pub struct JoinRequest {
     pub zone: ::prost::alloc::string::String,
     #[prost(bool, tag = "6")]
     pub is_witness: bool,
-    /// The caller's address is not among its expected addresses. Unset before 0.1.5.
+    /// The caller's address is not among its expected addresses.
     #[prost(bool, tag = "7")]
     pub is_unlisted: bool,
 }

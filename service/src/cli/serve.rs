@@ -152,9 +152,6 @@ pub struct ServeArgs<P: Service> {
     /// admin.CLUSTER.openconsensus
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_clients_administer: bool,
-    /// Fail unless administration needs an admin certificate
-    #[arg(long, help_heading = "TLS", requires = "tls_cert", conflicts_with_all = ["tls_optional", "tls_clients_administer"])]
-    tls_require_admin: bool,
     #[command(flatten)]
     autopilot: super::autopilot::AutopilotArgs,
 }

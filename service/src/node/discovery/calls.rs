@@ -66,7 +66,7 @@ impl Caller {
                 Probe::Rejected(format!("its --cluster is {cluster_name:?}, not {:?}", self.cluster_name))
             }
             Err(status) if status.code() == Code::Unimplemented => {
-                Probe::Rejected("it is an earlier release, another program, or a port for peers only".into())
+                Probe::Rejected("it is another program, or a port for peers only".into())
             }
             Err(status) if is_rejection(&status) => Probe::Rejected(describe(&status)),
             Err(status) if accepts_connections(address).await => Probe::Silent(describe(&status)),
