@@ -37,8 +37,10 @@ pub(crate) fn describe(status: &Status) -> String {
     } else {
         status.message().to_owned()
     };
-    for cause in causes(status).map(ToString::to_string) {
-        if !text.contains(&cause) && cause != "transport error" {
+    // tonic's wrapper says only "transport error".
+    let telling = causes(status).filter(|cause| !cause.is::<tonic::transport::Error>());
+    for cause in telling.map(ToString::to_string) {
+        if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }

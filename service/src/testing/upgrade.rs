@@ -56,11 +56,8 @@ fn send<From: Application, To: Application>(command: &CommandOf<From>) -> Result
     <CodecOf<To> as EntryCodec<TypesOf<To>>>::decode_command(bytes.into())
 }
 
-/// Adds the remedy, unless the codec has given it.
 fn needs_version(mut failure: Failure) -> Failure {
-    if !failure.text.contains("`command_version`") {
-        failure.text += "; give the command a new schema version, in both `SCHEMA` and `command_version`";
-    }
+    failure.text += "; give the command a new schema version, in both `SCHEMA` and `command_version`";
     failure
 }
 
