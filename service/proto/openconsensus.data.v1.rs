@@ -48,6 +48,9 @@ pub struct QueryRequest {
     pub query: ::core::option::Option<Payload>,
     #[prost(enumeration = "Encoding", tag = "2")]
     pub encoding: i32,
+    /// The cluster that `entry` is from.
+    #[prost(string, tag = "6")]
+    pub cluster_id: ::prost::alloc::string::String,
     /// Default: LINEARIZABLE.
     #[prost(oneof = "query_request::Freshness", tags = "3, 4, 5")]
     pub freshness: ::core::option::Option<query_request::Freshness>,
@@ -77,13 +80,16 @@ pub struct QueryResponse {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeRequest {
-    /// The log index to start after. Unset: now. An index is valid in one cluster only, so send the cluster id with it.
+    /// The log index to start after. Unset: now.
     #[prost(uint64, optional, tag = "1")]
     pub after: ::core::option::Option<u64>,
     #[prost(enumeration = "Encoding", tag = "2")]
     pub encoding: i32,
+    /// The cluster that `after` is from.
+    #[prost(string, tag = "3")]
+    pub cluster_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubscribeResponse {

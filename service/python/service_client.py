@@ -53,8 +53,6 @@ __all__ = [
 
 # A node sends a page at least once a second.
 PAGE_SECONDS = 1.1
-# A restored or recovered cluster starts at a term of at least the Unix time. Elections never get this far.
-RESTORED_TERM_MIN = 1_000_000_000
 OPTIONS = [
     ("grpc.max_receive_message_length", -1),
     # Only gRPC sees bytes arrive, so its keepalive tells a dead connection from a large response.
@@ -103,8 +101,8 @@ class Process:
 class Stream:
     """A subscription at one node."""
 
-    def __init__(self, router: Router, link: Link, metadata: Metadata, after: int) -> None:
-        self._pages = DataStub(link.channel).Subscribe(data.SubscribeRequest(after=after), metadata=metadata)
+    def __init__(self, router: Router, link: Link, metadata: Metadata, request: data.SubscribeRequest) -> None:
+        self._pages = DataStub(link.channel).Subscribe(request, metadata=metadata)
         self.router, self.link = router, router.acquire(link)
 
     def next_page(self, patience: float, timeout: float) -> data.SubscribeResponse:
@@ -198,7 +196,7 @@ class Client(Generic[Command, Response, Query, Output]):
         if within_ms is not None:
             request.within_ms = within_ms
         if entry is not None:
-            request.entry = entry
+            request.entry, request.cluster_id = entry, self._cluster_of(entry)
 
         router = self._process().router
 
@@ -211,8 +209,6 @@ class Client(Generic[Command, Response, Query, Output]):
 
     def subscribe(self, after: int) -> Iterator[Applied[Command, Response]]:
         """Yields each command after the index `after` once and in order, across failovers, or raises Gap."""
-        if 0 < after < self._first_index:
-            self._check_not_restored(after)
         while True:
             process = self._process()
             page, stream = self._open(process.router, after)
@@ -222,6 +218,7 @@ class Client(Generic[Command, Response, Query, Output]):
                         self._first_index = min(self._first_index, one.index)
                         yield Applied(one.index, one.timestamp_ms, decode(one.command), decode(one.response))
                     after = page.upto
+                    self._first_index = min(self._first_index, after)
                     if process is not self._process():
                         break
                     page = stream.next_page(PAGE_SECONDS, PAGE_SECONDS + self._timeout)
@@ -231,21 +228,14 @@ class Client(Generic[Command, Response, Query, Output]):
                 if process is self._process():
                     stream.close()
 
-    def _check_not_restored(self, after: int) -> None:
-        """A restored cluster reuses the indexes after its backup, for other commands."""
-
-        def attempt(link: Link, metadata: Metadata, timeout: float) -> admin.StatusResponse:
-            return AdminStub(link.channel).Status(admin.StatusRequest(), timeout, metadata)
-
-        if self._process().router.call(attempt, self._deadline()).status.term >= RESTORED_TERM_MIN:
-            raise Gap(
-                f"this cluster was restored or recovered, so index {after} may be from its predecessor: "
-                "query and subscribe after that index, or pass the index's cluster_id to the client"
-            )
+    def _cluster_of(self, index: int) -> str:
+        return (self.cluster_id or "") if self._first_index <= index else ""
 
     def _open(self, router: Router, after: int) -> tuple[data.SubscribeResponse, Stream]:
+        request = data.SubscribeRequest(after=after, cluster_id=self._cluster_of(after))
+
         def attempt(link: Link, metadata: Metadata, timeout: float) -> tuple[data.SubscribeResponse, Stream]:
-            stream = Stream(router, link, metadata, after)
+            stream = Stream(router, link, metadata, request)
             try:
                 page = stream.next_page(PROBE_SECONDS, timeout)
                 if page.HasField("gap"):
@@ -258,6 +248,10 @@ class Client(Generic[Command, Response, Query, Output]):
 
         try:
             return router.call(attempt, self._deadline())
+        except Rejected as error:
+            if error.failure.kind == admin.Failure.REFUSED:
+                raise Gap(str(error)) from error
+            raise
         except ClusterChanged:
             raise
         except Gap:

@@ -14,6 +14,7 @@ pub(crate) mod intake;
 pub(crate) mod node_info;
 pub(crate) mod outcomes;
 pub mod outgoing;
+mod positions;
 pub(crate) mod status;
 mod streams;
 

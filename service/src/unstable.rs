@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use openconsensus::Index;
 use tonic::{Response, Status, Streaming};
 
 use crate::client::{ClientError, Connection, Parts};
@@ -87,6 +88,9 @@ pub trait ConnectionExt {
     /// A connection to the node at `address`, for a call that is not retried.
     fn stub(&self, address: &str, target: Target<'_>) -> impl Future<Output = Result<Stub, Status>>;
 
+    /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's cluster.
+    fn cluster_of(&self, index: Option<Index>) -> String;
+
     /// The client with a counter of its own for attempts whose outcome was unknown.
     #[must_use]
     fn with_own_count(self) -> Self;
@@ -108,6 +112,10 @@ impl ConnectionExt for Connection {
 
     fn stub(&self, address: &str, target: Target<'_>) -> impl Future<Output = Result<Stub, Status>> {
         self.stub(address, target)
+    }
+
+    fn cluster_of(&self, index: Option<Index>) -> String {
+        self.cluster_of(index)
     }
 
     fn with_own_count(self) -> Self {

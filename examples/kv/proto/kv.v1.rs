@@ -121,6 +121,9 @@ pub struct ApplyResponse {
 pub struct GetRequest {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
+    /// The cluster that `entry` is from.
+    #[prost(string, tag = "5")]
+    pub cluster_id: ::prost::alloc::string::String,
     /// Default: LINEARIZABLE.
     #[prost(oneof = "get_request::Freshness", tags = "2, 3, 4")]
     pub freshness: ::core::option::Option<get_request::Freshness>,
@@ -185,10 +188,12 @@ pub struct WatchRequest {
     /// Exclusive; unset for no upper bound.
     #[prost(string, optional, tag = "2")]
     pub end: ::core::option::Option<::prost::alloc::string::String>,
-    /// Resume after this log index; unset to start now. An index is valid in one cluster only, so send
-    /// `openconsensus-cluster-id` with it. An index that is not committed yet is REFUSED.
+    /// Resume after this log index; unset to start now. An index that is not committed yet is REFUSED.
     #[prost(uint64, optional, tag = "3")]
     pub after: ::core::option::Option<u64>,
+    /// The cluster that `after` is from.
+    #[prost(string, tag = "4")]
+    pub cluster_id: ::prost::alloc::string::String,
 }
 /// Sent on changes, and at least once a second.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -24,8 +24,6 @@ CLUSTER_ID = "openconsensus-cluster-id"
 PROBE_SECONDS = 0.25
 # A retry with less time would likely time out, and so make the outcome of a rejected write unknown.
 RETRY_SECONDS_MIN = 0.1
-# A restored or recovered cluster starts at a term of at least the Unix time. Elections never get this far.
-RESTORED_TERM_MIN = 1_000_000_000
 # Retrying after UNKNOWN or a transport error is safe because the session deduplicates writes.
 RETRY_KINDS = {
     pb.Failure.NOT_LEADER,
@@ -107,26 +105,14 @@ class Client:
 
     def watch(self, start: str, end: str | None, after: int | None = None) -> Iterator[pb.ChangedEntry]:
         """Ends only with an exception. Resume with the last entry's index and the same cluster id."""
-        stub = self._stub
-        if after and after < self._first_index:
-            self._check_not_restored(after)
-        request = pb.WatchRequest(start=start, end=end, after=after)
-        for response in stub.Watch(request, metadata=self._metadata):
+        cluster_id = self.cluster_id if after and self._first_index <= after else ""
+        request = pb.WatchRequest(start=start, end=end, after=after, cluster_id=cluster_id)
+        for response in self._stub.Watch(request, metadata=self._metadata):
             check(response)
             for entry in response.entries:
                 self._first_index = min(self._first_index, entry.index)
                 yield entry
         raise ConnectionError("the node has stopped")
-
-    def _check_not_restored(self, after: int) -> None:
-        """A restored cluster reuses the indexes after its backup, for other changes."""
-        status = self._admin.Status(StatusRequest(), self._timeout, self._metadata[:1]).status
-        if status.term >= RESTORED_TERM_MIN:
-            text = (
-                f"this cluster was restored or recovered, so index {after} may be from its predecessor: "
-                "read the keys and watch from there on, or pass the index's cluster_id to the client"
-            )
-            raise KvError(pb.Failure(kind=pb.Failure.REFUSED, text=text))
 
     @property
     def _stub(self) -> "KvStub":

@@ -157,7 +157,8 @@ mod tests {
         for freshness in
             [Freshness::Latest, Freshness::LatestByLease, within, Freshness::Entry(70), Freshness::Local]
         {
-            let request = GetRequest { key: "k".into(), freshness: Some(freshness.into()) };
+            let request =
+                GetRequest { key: "k".into(), freshness: Some(freshness.into()), ..Default::default() };
             let bytes = prost::Message::encode_to_vec(&request);
             let decoded: GetRequest = prost::Message::decode(bytes.as_slice()).unwrap();
             assert_eq!(decoded.freshness.map(Freshness::from), Some(freshness));

@@ -59,10 +59,22 @@ impl KvService {
     }
 
     async fn read(&self, request: &proto::GetRequest) -> Result<Option<Vec<u8>>, Failure> {
-        self.confirm(request.freshness.map_or(Freshness::Latest, Freshness::from)).await?;
+        let freshness = request.freshness.map_or(Freshness::Latest, Freshness::from);
+        if let Freshness::Entry(index) = freshness {
+            self.admin.check_position(index, &request.cluster_id)?;
+        }
+        self.confirm(freshness).await?;
         let view = self.reader.fresh_view().await.map_err(not_ready)?;
         // A point read takes microseconds, less than a switch to a blocking thread.
         view.get(&request.key).map_err(not_ready)
+    }
+
+    /// The index after which a new watch starts.
+    async fn start_watch(&self, request: &proto::WatchRequest) -> Result<Index, Failure> {
+        if let Some(after) = request.after {
+            self.admin.check_position(after, &request.cluster_id)?;
+        }
+        self.changes.start_index(&self.raft, request.after).await
     }
 }
 
@@ -185,7 +197,7 @@ impl KvProtocol for KvService {
 
     async fn watch(&self, request: Request<proto::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let request = request.into_inner();
-        let after = self.changes.start_index(&self.raft, request.after).await;
+        let after = self.start_watch(&request).await;
         let response = proto::WatchAnswer { failure: after.as_ref().err().cloned(), ..Default::default() };
         self.admin.outcomes().count("watch", &response);
         Ok(match after {

@@ -42,7 +42,7 @@ pub struct QueryArgs<A: Application> {
     /// Accept a state that is stale by up to this long
     #[arg(long, group = "freshness", value_name = "SECONDS", value_parser = parse_seconds)]
     within: Option<Duration>,
-    /// Accept any state that contains this position or log index
+    /// Accept any state that contains this position or log index. A restored or recovered cluster needs a position
     #[arg(long, group = "freshness", value_name = "INDEX[@CLUSTER_ID]")]
     entry: Option<Position>,
     /// Read the local state of the first endpoint, however stale. It needs no quorum
@@ -122,7 +122,11 @@ impl<P: Program> ClientArgs<P> {
                 return Err(Failure::usage(format!("{flag} and --cluster-id name different clusters")));
             }
             Some(id) => Connection::with_cluster_id(&admin, id),
-            None => Connection::clone(&admin),
+            None => {
+                // The pin changes with a restore, so it does not say where a stored index is from.
+                admin.forget_indexes();
+                Connection::clone(&admin)
+            }
         };
         Ok(connection.into())
     }

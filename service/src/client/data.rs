@@ -111,6 +111,8 @@ impl<A: Application> Client<A> {
 
     /// Evaluates a query on any node that satisfies `freshness`.
     ///
+    /// The index of [`Freshness::Entry`] is valid in one cluster only, like that of [`subscribe`](Self::subscribe).
+    ///
     /// # Errors
     ///
     /// As for [`query`](Self::query).
@@ -232,8 +234,13 @@ impl Connection {
         encoding: Encoding,
         freshness: Freshness,
     ) -> BoxFuture<'a, Result<(Payload, Index), ClientError>> {
-        let request =
-            QueryRequest { query: Some(query), encoding: encoding.into(), freshness: Some(freshness.into()) };
+        let entry = if let Freshness::Entry(index) = freshness { Some(index) } else { None };
+        let request = QueryRequest {
+            query: Some(query),
+            encoding: encoding.into(),
+            freshness: Some(freshness.into()),
+            cluster_id: self.cluster_of(entry),
+        };
         async move {
             let (plan, path) = (self.plan(target, Safety::Read), path("Query"));
             let response: QueryResponse = self.unary(plan, &path, Request::new(request)).await?;

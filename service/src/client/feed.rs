@@ -63,7 +63,7 @@ impl<P: Page, E: From<ClientError> + Send + 'static> Feed<P, E> {
     ///
     /// # Errors
     ///
-    /// Those of `open`, or `Refused` if the start may be an index from before a restore. The next call tries again from the same index.
+    /// Those of `open`. The next call tries again from the same index.
     pub async fn next(&mut self) -> Result<P::Entry, E> {
         loop {
             match self.entries.pop_front() {
@@ -89,24 +89,13 @@ impl<P: Page, E: From<ClientError> + Send + 'static> Feed<P, E> {
         self.entries.push_front(entry);
     }
 
-    /// Opens the next stream. That binds the connection to a cluster, against which it can then check the start.
-    fn open_checked(&self) -> impl Future<Output = Result<Parts<P>, E>> + Send + use<P, E> {
-        let (opened, connection, after) =
-            ((self.open)(self.received), self.connection.clone(), self.received);
-        async move {
-            let stream = opened.await?;
-            connection.check_index(after.unwrap_or(0)).await?;
-            Ok(stream)
-        }
-    }
-
     /// Receives one response, or returns false if the stream broke.
     async fn receive(&mut self) -> Result<bool, E> {
         let (stream, last) = match &mut self.stream {
             Some(stream) => stream,
             None => {
                 if self.opening.is_empty() {
-                    self.opening.spawn(self.open_checked());
+                    self.opening.spawn((self.open)(self.received));
                 }
                 let opened = self.opening.join_next().await.expect("a call is in flight");
                 let stream = opened.map_err(|error| ClientError::Failed(error.to_string()))??;

@@ -5,20 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use openconsensus::{ClusterId, Index, Term};
+use openconsensus::{ClusterId, Index};
 use openconsensus_network_grpc::cluster::{ClusterPin, format_id, id_in};
 use tokio::time::{Instant, timeout_at};
 
-use super::call::{Safety, Target};
+use super::call::Target;
 use super::routing::{Need, Outcome};
-use super::{Admin, ClientError, Connection};
+use super::{ClientError, Connection};
 use crate::address::for_clients;
 
 /// How long the endpoint check waits after the first response, in addition to that response's latency.
 const GRACE: Duration = Duration::from_millis(250);
-
-/// A restored or recovered cluster starts at a term of at least the Unix time in seconds. Elections never get this far.
-const RESTORED_TERM_MIN: Term = 1_000_000_000;
 
 /// Shared by the clones of a client.
 #[derive(Debug)]
@@ -26,7 +23,7 @@ pub(super) struct Identity {
     pin: ClusterPin,
     is_explicit: bool,
     is_checked: AtomicBool,
-    /// The lowest log index that the client has returned to its caller.
+    /// The lowest log index that the client has returned to its caller, or 0 if the caller has named the cluster.
     first_index: AtomicU64,
 }
 
@@ -59,7 +56,7 @@ impl Connection {
             pin: ClusterPin::new(id),
             is_explicit: true,
             is_checked: true.into(),
-            ..Identity::default()
+            first_index: 0.into(),
         };
         Self::with_identity(self.profile, self.endpoints().to_vec(), self.options.clone(), identity)
     }
@@ -86,21 +83,16 @@ impl Connection {
         }
     }
 
-    /// Fails if `index` may be from the cluster that this one has replaced. Both use the indexes after the backup, for different entries.
-    pub(super) async fn check_index(&self, index: Index) -> Result<(), ClientError> {
-        let Identity { is_explicit, first_index, .. } = &*self.identity;
-        if index == 0 || *is_explicit || first_index.load(Ordering::Relaxed) <= index {
-            return Ok(());
-        }
-        let response = Admin::from(self.clone()).status_at(self.plan(Target::Any, Safety::Read)).await?;
-        if response.status.is_some_and(|status| status.term < RESTORED_TERM_MIN) {
-            self.note_index(index);
-            return Ok(());
-        }
-        Err(ClientError::Refused(format!(
-            "this cluster was restored or recovered, so the index {index} may be from its predecessor, and changes would be skipped: \
-             read the state and continue from there, or name the index's cluster, as in --after {index}@CLUSTER_ID or `with_cluster_id`"
-        )))
+    /// Makes the client name no cluster for an index that it has not returned itself, even if it is pinned.
+    #[cfg(feature = "cli")]
+    pub(crate) fn forget_indexes(&self) {
+        self.identity.first_index.store(Index::MAX, Ordering::Relaxed);
+    }
+
+    /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's cluster.
+    pub(crate) fn cluster_of(&self, index: Option<Index>) -> String {
+        let is_own = index.is_some_and(|index| self.identity.first_index.load(Ordering::Relaxed) <= index);
+        self.cluster_id().filter(|_| is_own).map(format_id).unwrap_or_default()
     }
 
     /// Checks that the endpoints belong to one cluster. Calls to a single node skip this check.

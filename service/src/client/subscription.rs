@@ -146,7 +146,8 @@ impl EncodedSubscription {
     ) -> Result<Self, SubscribeError> {
         let opener = connection.clone();
         let mut feed = Feed::new(connection.clone(), after, move |after| {
-            open(opener.clone(), SubscribeRequest { after, encoding: encoding.into() }).boxed()
+            let cluster_id = opener.cluster_of(after);
+            open(opener.clone(), SubscribeRequest { after, encoding: encoding.into(), cluster_id }).boxed()
         });
         feed.start().await?;
         Ok(Self(feed))
@@ -183,7 +184,7 @@ type Stream = Parts<SubscribeResponse>;
 
 /// Opens a stream at any node that has the commands.
 async fn open(connection: Connection, request: SubscribeRequest) -> Result<Stream, SubscribeError> {
-    let gap = match open_at(&connection, Target::Any, request).await {
+    let gap = match open_at(&connection, Target::Any, &request).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(Err(gap)) => gap,
         Err(error @ ClientError::Refused(_)) => {
@@ -201,7 +202,7 @@ async fn open(connection: Connection, request: SubscribeRequest) -> Result<Strea
     let addresses = connection.addresses();
     let mut attempts = FuturesUnordered::new();
     for address in &addresses {
-        attempts.push(open_at(&brief, Target::Only(address), request));
+        attempts.push(open_at(&brief, Target::Only(address), &request));
     }
     while let Some(attempt) = attempts.next().await {
         match attempt {
@@ -216,10 +217,10 @@ async fn open(connection: Connection, request: SubscribeRequest) -> Result<Strea
 async fn open_at(
     connection: &Connection,
     target: Target<'_>,
-    request: SubscribeRequest,
+    request: &SubscribeRequest,
 ) -> Result<Result<Stream, data::Gap>, ClientError> {
     let plan = connection.plan(target, Safety::Read);
-    let stream: Stream = connection.stream(plan, &path("Subscribe"), &request).await?;
+    let stream: Stream = connection.stream(plan, &path("Subscribe"), request).await?;
     Ok(stream.first().and_then(|first| first.gap).map_or(Ok(stream), Err))
 }
 

@@ -92,6 +92,9 @@ impl<A: Application> DataService<A> {
     async fn query(&self, request: QueryRequest) -> Result<QueryResponse, Failure> {
         let encoding = encoding(request.encoding)?;
         let freshness = request.freshness.map_or(Freshness::Latest, Freshness::from);
+        if let Freshness::Entry(index) = freshness {
+            self.node.admin().check_position(index, &request.cluster_id)?;
+        }
         let now = self.node.await_state(freshness).await.map_err(IntoFailure::into_failure)?;
         let (reader, running) = (self.node.reader().clone(), self.node.begin_query().await);
         let evaluate = move || {
@@ -113,7 +116,12 @@ impl<A: Application> DataService<A> {
 
     async fn subscribe(&self, request: SubscribeRequest) -> Response<Responses> {
         let (raft, history) = (self.node.raft(), &self.node.reader().history);
-        let start = async { Ok((encoding(request.encoding)?, history.start(raft, request.after).await?)) };
+        let start = async {
+            if let Some(after) = request.after {
+                self.node.admin().check_position(after, &request.cluster_id)?;
+            }
+            Ok((encoding(request.encoding)?, history.start(raft, request.after).await?))
+        };
         let start: Result<_, Failure> = start.await;
         let failure = match &start {
             Ok((_, after)) => after.is_err().then(|| refused("gap")),

@@ -66,6 +66,8 @@ impl Client {
 
     /// Reads `key` from any node, with the given freshness.
     ///
+    /// The index of [`Freshness::Entry`] is valid in one cluster only, like that of [`watch`](Self::watch).
+    ///
     /// # Errors
     ///
     /// `Unavailable` if no node could provide that freshness in time.
@@ -97,7 +99,12 @@ impl Client {
         key: &str,
         freshness: Freshness,
     ) -> Result<Option<Vec<u8>>, ClientError> {
-        let request = proto::GetRequest { key: key.to_owned(), freshness: Some(freshness.into()) };
+        let entry = if let Freshness::Entry(index) = freshness { Some(index) } else { None };
+        let request = proto::GetRequest {
+            key: key.to_owned(),
+            freshness: Some(freshness.into()),
+            cluster_id: self.cluster_of(entry),
+        };
         let response = self
             .call(self.plan(target, Safety::Read), |mut node| {
                 let request = request.clone();

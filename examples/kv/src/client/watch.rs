@@ -25,9 +25,13 @@ impl Client {
     /// it, and use [`with_cluster_id`](Self::with_cluster_id). Without that, a restored or recovered cluster refuses an index
     /// below the first that this client has returned.
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
-        let request = WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), after };
+        let request =
+            WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), ..Default::default() };
         let client = self.clone();
-        let open = move |after| client.clone().open_watch(WatchRequest { after, ..request.clone() }).boxed();
+        let open = move |after| {
+            let request = WatchRequest { after, cluster_id: client.cluster_of(after), ..request.clone() };
+            client.clone().open_watch(request).boxed()
+        };
         Watcher { feed: Feed::new(Connection::clone(self), after, open), client: PhantomData }
     }
 

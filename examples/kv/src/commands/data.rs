@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use openconsensus::Freshness;
+use openconsensus_service::unstable::cli::Position;
 use serde_json::json;
 
 use crate::cli::{ClientArgs, parse_seconds};
@@ -88,9 +89,9 @@ struct FreshnessArgs {
     /// Accept a value that is stale by at most this many seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     within: Option<Duration>,
-    /// Read locally once the node has applied this index; `kv watch` and `kv status` show indexes
-    #[arg(long, value_name = "INDEX")]
-    entry: Option<u64>,
+    /// Read locally once the node has applied this position or log index, as from `kv watch`. A restored or recovered cluster needs a position
+    #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
+    entry: Option<Position>,
 }
 
 impl FreshnessArgs {
@@ -99,7 +100,7 @@ impl FreshnessArgs {
             Self { local: true, .. } => Freshness::Local,
             Self { lease: true, .. } => Freshness::LatestByLease,
             Self { within: Some(age), .. } => Freshness::Within(*age),
-            Self { entry: Some(index), .. } => Freshness::Entry(*index),
+            Self { entry: Some(position), .. } => Freshness::Entry(position.index),
             _ => Freshness::Latest,
         }
     }
@@ -208,7 +209,7 @@ fn not_understood(response: &Response) -> Failure {
 ///
 /// Those of the client, or [`Exit::Negative`] if the key is absent.
 pub async fn get(args: GetArgs) -> Result<Exit> {
-    let (key, client) = (args.key.parse()?, args.client.client()?);
+    let (key, client) = (args.key.parse()?, args.client.client_at("--entry", args.freshness.entry)?);
     let value = match args.freshness.freshness() {
         Freshness::Local => client.get_local(args.client.first_endpoint(), &key).await?,
         freshness => client.get_with(&key, freshness).await?,

@@ -129,7 +129,7 @@ mod tests {
         start: &str,
         end: Option<&str>,
     ) -> Result<(Vec<(Index, usize)>, Index), Index> {
-        let request = WatchRequest { start: start.into(), end: end.map(Into::into), after: None };
+        let request = WatchRequest { start: start.into(), end: end.map(Into::into), ..Default::default() };
         let (entries, upto) = changes.0.page(&Watched(request), after).map_err(|gap| gap.oldest)?;
         Ok((entries.iter().map(|entry| (entry.index, entry.keys.len())).collect(), upto))
     }

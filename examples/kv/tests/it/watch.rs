@@ -115,7 +115,7 @@ fn a_watch_and_its_positions_fail_after_a_restore() {
     node.start(&[]);
     assert_eq!(watcher.exit_code(), Some(5));
     node.kv(&["watch", "k", "--after", position]).fails(5, "wrong cluster");
-    node.kv(&["watch", "k", "--after", "1000"]).fails(5, "beyond the last committed entry");
+    node.kv(&["get", "k", "--entry", position]).fails(5, "wrong cluster");
     node.kv(&["watch", "k", "--after", "3@abc"]).fails(2, "32 hexadecimal digits");
 
     // The new cluster reuses the index.
@@ -123,10 +123,28 @@ fn a_watch_and_its_positions_fail_after_a_restore() {
         node.kv(&["put", "k", value]).ok();
     }
     let (index, _) = position.split_once('@').unwrap();
-    node.kv(&["watch", "k", "--after", index]).fails(5, "may be from its predecessor");
     let status = node.kv(&["status"]).ok();
     let id = status.lines().find_map(|line| line.strip_prefix("cluster id: ")).unwrap();
+    for command in [["watch", "k", "--after", index], ["get", "k", "--entry", index]] {
+        node.kv(&command).fails(5, "may be from its predecessor");
+        node.kv(&[&command[..], &["--cluster-id", id]].concat()).fails(5, "may be from its predecessor");
+    }
+    node.kv(&["watch", "k", "--after", &format!("1000@{id}")]).fails(5, "beyond the last committed entry");
+    assert_eq!(node.kv(&["get", "k", "--entry", &format!("{index}@{id}")]).ok(), "5\n");
     assert_eq!(Watcher::start(&cluster, &["k", "--after", &format!("{index}@{id}")]).change(&mut 0), "k\t3");
+}
+
+#[test]
+fn a_cluster_that_was_restored_without_fencing_refuses_a_bare_index() {
+    let mut cluster = Cluster::start(1, &[]);
+    let [backup, dir] = ["backup", "new"].map(|name| cluster.folder.path().join(name).display().to_string());
+    cluster.kv(&["backup", &backup]).ok();
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    kv(&["restore", &backup, "--no-fence", "--id", "1", "--address", &node.address, "--data-dir", &dir]).ok();
+    node.dir = dir.into();
+    node.start_alone();
+    node.kv(&["get", "started", "--entry", "1"]).fails(5, "may be from its predecessor");
 }
 
 #[test]

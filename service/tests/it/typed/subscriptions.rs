@@ -7,10 +7,13 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openconsensus::MembershipChange;
 use openconsensus_harness::poll;
-use openconsensus_service::{Freshness, Gap, NodeBuilder, SubscribeError, Subscription};
+use openconsensus_network_grpc::cluster::format_id;
+use openconsensus_service::proto::data::{SubscribeRequest, SubscribeResponse};
+use openconsensus_service::proto::failure::Kind;
+use openconsensus_service::{ClientError, Freshness, Gap, NodeBuilder, SubscribeError, Subscription};
 use tokio::time::timeout;
 
-use super::{Store, builders, client, single};
+use super::{Store, builders, call, client, single};
 use crate::common::{Cluster, Counters, INTERVAL, TIMEOUT, add, addresses, builder};
 use crate::repair::{run, text};
 
@@ -250,17 +253,24 @@ async fn restored_cluster_refuses_an_index_that_may_be_of_its_predecessor() {
     let (address, query) = (old.addresses[0].clone(), "a".to_owned());
     let [backup, restored] = ["backup", "restored"].map(|name| dir.path().join(name));
     let new_client = || client::<Counters>([address.as_str()]);
-    let (_, stored) = new_client().write_indexed(&add("a", 1)).await.unwrap();
+    let before = new_client();
+    let (_, stored) = before.write_indexed(&add("a", 1)).await.unwrap();
     new_client().subscribe(stored).await.unwrap();
+    assert_eq!(new_client().query_with(&query, Freshness::Entry(stored)).await, Ok(1));
     run(&["backup", text(&backup), "--cluster", "test", "--endpoints", &address]).await.unwrap();
     old.shutdown().await;
     run(&["restore", text(&backup), "--id", "1", "--address", &address, "--data-dir", text(&restored)])
         .await
         .unwrap();
     let new = builder(&restored, &address).id(1).start().await.unwrap();
+    // An operator may delete these files.
+    for name in ["fence-check", "fence-targets"] {
+        std::fs::remove_file(restored.join(name)).unwrap();
+    }
 
     let client = new_client();
-    client.write(&add("a", 1)).await.unwrap();
+    let (_, written) = client.write_indexed(&add("a", 1)).await.unwrap();
+    assert_eq!(client.query_with(&query, Freshness::Entry(written)).await, Ok(2));
     let (_, index) = client.query_indexed(&query, Freshness::Latest).await.unwrap();
     client.write(&add("a", 1)).await.unwrap();
     assert_eq!(next_response(&mut client.subscribe(index).await.unwrap()).await, 3);
@@ -271,5 +281,20 @@ async fn restored_cluster_refuses_an_index_that_may_be_of_its_predecessor() {
     other.query(&query).await.unwrap();
     let error = other.subscribe(index).await.unwrap_err();
     assert!(error.to_string().contains("may be from its predecessor"), "{error}");
+    let read = other.query_with(&query, Freshness::Entry(index)).await;
+    assert!(matches!(&read, Err(ClientError::Refused(text)) if text.contains("predecessor")), "{read:?}");
+
+    // The node itself refuses, so a plain gRPC client is safe too.
+    let old_id = format_id(before.cluster_id().unwrap());
+    for (cluster_id, text) in
+        [("", "predecessor"), (old_id.as_str(), "wrong cluster"), ("7", "invalid cluster_id")]
+    {
+        let request =
+            SubscribeRequest { after: Some(index), cluster_id: cluster_id.into(), ..Default::default() };
+        let response = timeout(TIMEOUT, call(&address, "/openconsensus.data.v1.Data/Subscribe", request));
+        let SubscribeResponse { failure, .. } = response.await.unwrap();
+        let failure = failure.unwrap();
+        assert!(failure.kind() == Kind::Refused && failure.text.contains(text), "{failure:?}");
+    }
     new.shutdown().await;
 }

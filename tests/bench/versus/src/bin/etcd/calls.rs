@@ -108,7 +108,8 @@ impl Connection {
     pub(crate) async fn get(&mut self, key: String) -> Result<Bytes, Failure> {
         match self {
             Self::Kv(node) => {
-                let response = node.get(kv_proto::GetRequest { key, freshness: None }).await?.into_inner();
+                let response =
+                    node.get(kv_proto::GetRequest { key, ..Default::default() }).await?.into_inner();
                 match response {
                     kv_proto::GetResponse { failure: None, value: Some(value) } => Ok(value.into()),
                     other => Err(format!("no value: {other:?}").into()),
