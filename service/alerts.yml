@@ -25,8 +25,7 @@ groups:
           summary: No node of %name% can be scraped
           description: All nodes are down, or Prometheus cannot reach their metrics ports. Start them on their data directories, and check `%name% status`.
       - alert: %Name%NoNodeServes
-        # A node of an earlier release lacks the series, and may be serving.
-        expr: sum by (job) (%prefix%_serves_clients == bool 0) >= count by (job) (%prefix%_build_info)
+        expr: max by (job) (%prefix%_serves_clients) == 0
         for: 30s
         labels:
           severity: critical

@@ -19,7 +19,7 @@ tests:
         eval_time: 30s
         exp_samples:
           - { labels: '{alertname="KvNoLeader", severity="critical", node="1"}', value: 1 }
-  # Job b has a node that serves, and job c one of an earlier release.
+  # Job b has a node that serves.
   - name: KvNoNodeServes
     interval: 30s
     input_series:
@@ -31,9 +31,6 @@ tests:
       - { series: 'kv_build_info{job="b", node="2"}', values: 1x2 }
       - { series: 'kv_serves_clients{job="b", node="1"}', values: 0x2 }
       - { series: 'kv_serves_clients{job="b", node="2"}', values: 1x2 }
-      - { series: 'kv_build_info{job="c", node="1"}', values: 1x2 }
-      - { series: 'kv_build_info{job="c", node="2"}', values: 1x2 }
-      - { series: 'kv_serves_clients{job="c", node="1"}', values: 0x2 }
     promql_expr_test:
       - { expr: *firing, eval_time: 0s, exp_samples: [] }
       - expr: count by (alertname, severity, job) (ALERTS{alertstate="firing"})

@@ -25,8 +25,7 @@ groups:
           summary: No node of kv can be scraped
           description: All nodes are down, or Prometheus cannot reach their metrics ports. Start them on their data directories, and check `kv status`.
       - alert: KvNoNodeServes
-        # A node of an earlier release lacks the series, and may be serving.
-        expr: sum by (job) (kv_serves_clients == bool 0) >= count by (job) (kv_build_info)
+        expr: max by (job) (kv_serves_clients) == 0
         for: 30s
         labels:
           severity: critical

@@ -16,6 +16,7 @@ use crate::Profile;
 use crate::client::status::{Writes, cluster_status, cluster_status_at};
 use crate::client::{Admin, ClientError, ClientOptions, Connection};
 use crate::http::{Latest, Pages, Port, Reply, Telling, reply, text};
+use crate::proto::Zone;
 use attention::{Warning, warnings};
 use timeline::Event;
 pub use timeline::Timeline;
@@ -47,6 +48,7 @@ struct View<'a> {
     #[serde(flatten)]
     cluster: serde_json::Value,
     writes: &'a Writes,
+    zones: Vec<Zone>,
     attention: Vec<Warning<'a>>,
     /// Newest first.
     events: Vec<Event>,
@@ -99,10 +101,16 @@ impl Dashboard {
             _ => cluster_status(&self.client, STATUS_TIMEOUT).await?,
         };
         let writes = cluster.writes();
+        let zones = match cluster.losses() {
+            Some(losses) => losses.zones.clone(),
+            None if cluster.only_non_member().is_some() => None,
+            None => self.client.try_zones().await,
+        };
         let view = View {
             host: &self.host,
             cluster: cluster.to_json(),
             writes: &writes,
+            zones: zones.unwrap_or_default().zones,
             attention: warnings(&cluster, &writes, &self.alerts),
             events: self.timeline.events(),
         };

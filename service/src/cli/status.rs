@@ -47,6 +47,7 @@ fn print(client: Admin, is_json: bool) -> Run {
         let has_member = cluster.members.iter().any(|one| one.member.kind != "no member yet");
         let cluster_id = client.cluster_id().filter(|_| has_member).map(format_id);
         let zones = match Zones::now(&cluster) {
+            None if cluster.only_non_member().is_some() => None,
             None => client.with_timeout(timeout).try_zones().await.map(Zones::if_healthy),
             now => now,
         };
@@ -59,6 +60,11 @@ fn print(client: Admin, is_json: bool) -> Run {
             }
             say!("{json}")?;
         } else {
+            let advice =
+                cluster.only_non_member().map_or("", |_| "; to see a cluster, ask one of its members");
+            for node in &cluster.non_members {
+                say!("{node}{advice}\n")?;
+            }
             say!("{}", member_table(&cluster).trim_fmt())?;
             if let Some(id) = cluster_id {
                 say!("\ncluster id: {id}\n{}", pin_line(&cluster))?;

@@ -1,6 +1,8 @@
 //! The status of a whole cluster, from the status of each member.
 
 mod clocks;
+#[cfg_attr(not(all(feature = "cli", feature = "dashboard")), allow(dead_code))]
+mod non_members;
 mod priorities;
 // `status` and the dashboard each use a part of these two.
 #[cfg_attr(not(all(feature = "cli", feature = "dashboard")), allow(dead_code))]

@@ -21,7 +21,7 @@ impl Admin {
     }
 
     /// As [`zones`](Self::zones), with one attempt at the node that has responded last.
-    #[cfg(feature = "cli")]
+    #[cfg(any(feature = "cli", feature = "dashboard"))]
     pub(crate) async fn try_zones(&self) -> Option<ZonesResponse> {
         let endpoint = self.address_for(Target::Any)?;
         let plan = self.plan(Target::Once(&endpoint), Safety::Read);

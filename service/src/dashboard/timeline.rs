@@ -51,8 +51,9 @@ impl Timeline {
             (_, Some(leader)) => format!("node {leader} leads in term {term}"),
             // The first observation has no earlier state to compare with.
             (None, None) => return,
+            // It may have stepped down, or only be out of the observer's reach.
             (Some((earlier, Some(former))), None) if earlier == term => {
-                format!("node {former} is no longer the leader")
+                format!("node {former} is no longer known to lead")
             }
             (Some(_), None) => format!("an election has started in term {term}"),
         };
@@ -90,7 +91,7 @@ mod tests {
             events,
             [
                 "node 1 leads in term 4",
-                "node 1 is no longer the leader",
+                "node 1 is no longer known to lead",
                 "an election has started in term 5",
                 "node 2 leads in term 5",
                 "node 3 leads in term 6",

@@ -65,27 +65,36 @@ class Cluster(contextlib.ExitStack):
         # No byte passes between this node and the others.
         self.isolated: Node | None = None
         self._ids = ids
+        self._directory = ""
 
     def start(self) -> None:
-        directory = self.enter_context(tempfile.TemporaryDirectory())
+        self._directory = self.enter_context(tempfile.TemporaryDirectory())
         self.callback(setattr, self, "isolated", None)
         members = ",".join(f"{id}={node.address}" for id, node in zip(self._ids, self.nodes, strict=False))
         peers = ",".join(node.address for node in self.nodes)
         for at, node in enumerate(self.nodes):
-            command = [os.environ["KV"], "--log=off", "serve", f"--data-dir={directory}/{at}"]
-            command += [f"--listen=127.0.0.1:{node.port}", f"--advertise={node.address}"]
-            command += [f"--dashboard=127.0.0.1:{node.page_port}", "--election-timeout-ms=1500"]
-            command += ["--disk-reserve-bytes=0", "--log-segment-bytes=1048576"]
-            command += [f"--id={self._ids[at]}", f"--init={members}"] if members else [f"--peers={peers}"]
-            node.process = subprocess.Popen(command, stdout=subprocess.PIPE)
-            self.callback(node.kill)
-            assert node.process.stdout
-            with node.process.stdout as ready:
-                node.id = ready.readline().decode().split()[2]
+            flags = [f"--id={self._ids[at]}", f"--init={members}"] if members else [f"--peers={peers}"]
+            self._run(node, flags)
         for node in self.nodes:
             threading.Thread(target=self._relay, args=[node], daemon=True).start()
         until("three voters", lambda: self.kv("member", "list").stdout.split().count("voter") == 3)
         until("a write", self.takes_write)
+
+    def start_waiting(self, id: int, *flags: str) -> Node:
+        """An empty node that waits to be added."""
+        node = Node()
+        self._run(node, [f"--id={id}", "--join", *flags])
+        threading.Thread(target=self._relay, args=[node], daemon=True).start()
+        return node
+
+    def add(self, node: Node) -> None:
+        """Makes a waiting node a learner."""
+        self.kv("member", "add", f"{node.id}={node.address}", "--wait=30").check_returncode()
+        self.nodes.append(node)
+
+    def change(self, *args: str) -> None:
+        """Repeats a command until it succeeds."""
+        until(" ".join(args), lambda: self.kv(*args).returncode == 0)
 
     def kv(self, *args: str, via: Node | None = None) -> subprocess.CompletedProcess[str]:
         endpoints = ",".join(node.address for node in ([via] if via else self.nodes))
@@ -96,7 +105,18 @@ class Cluster(contextlib.ExitStack):
         return self.kv("put", "key", "value", via=via).returncode == 0
 
     def elect(self, node: Node) -> None:
-        until("a transfer", lambda: self.kv("transfer", node.id).returncode == 0)
+        self.change("transfer", node.id)
+
+    def _run(self, node: Node, flags: Sequence[str]) -> None:
+        command = [os.environ["KV"], "--log=off", "serve", f"--data-dir={self._directory}/{node.port}"]
+        command += [f"--listen=127.0.0.1:{node.port}", f"--advertise={node.address}"]
+        command += [f"--dashboard=127.0.0.1:{node.page_port}", "--election-timeout-ms=1500"]
+        command += ["--disk-reserve-bytes=0", "--log-segment-bytes=1048576", *flags]
+        node.process = subprocess.Popen(command, stdout=subprocess.PIPE)
+        self.callback(node.kill)
+        assert node.process.stdout
+        with node.process.stdout as ready:
+            node.id = ready.readline().decode().split()[2]
 
     def _relay(self, target: Node) -> None:
         with contextlib.suppress(OSError):

@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import tempfile
+import threading
 import time
 import unittest
 from collections.abc import Sequence
@@ -81,7 +82,7 @@ class Dashboard(unittest.TestCase):
         cluster.nodes[1].kill()
         for shown in self.watch(4):
             self.assertNotIn("member address", shown)
-            self.assertNotIn("responds to the leader", shown)
+            self.assertNotRegex(shown, "respond(s|ed) to the leader")
         self.expect(TAKES_WRITES, "2 of 3 nodes", "The cluster continues without it")
         self.assertTrue(cluster.takes_write())
 
@@ -108,12 +109,84 @@ class Dashboard(unittest.TestCase):
         self.expect(TAKES_WRITES)
         self.assertTrue(cluster.takes_write())
 
+    def test_hung_voter_of_a_required_zone(self) -> None:
+        cluster = self.cluster([1, 2, 3])
+        cluster.add(cluster.start_waiting(4, "--witness"))
+        for change in ["set a 1 2", "set b 3", "set w 4", "require 2"]:
+            cluster.change("zones", *change.split())
+        self.expect(TAKES_WRITES, "4 of 4 nodes")
+        zones = "[...document.querySelectorAll('#nodes td[data-name=Zone]')].map(cell => cell.innerText)"
+        until("the zones", lambda: self.page.evaluate(zones) == ["a", "a", "b", "w"], self.page.text)
+        # Writes of the last seconds would still count.
+        until("no writes", lambda: self.page.text("#writes") == "0/s")
+
+        cluster.nodes[2].process.send_signal(signal.SIGSTOP)
+        writer = threading.Thread(target=cluster.takes_write, args=[cluster.nodes[0]])
+        writer.start()
+        self.addCleanup(writer.join)
+        # The first refresh without the node's status must no longer promise writes.
+        self.assertFalse(self.expect("Cluster kv", "3 of 4 nodes").startswith(TAKES_WRITES))
+        self.page.screenshot("hung_voter_before_its_leader_notices")
+        for shown in self.watch(4):
+            self.assertFalse(shown.startswith(TAKES_WRITES), shown)
+            self.assertIn("Writes\n0/s", shown)
+        self.expect("Cluster kv takes no writes: a write needs 2 zones, and no replica in zone b can store")
+
+        cluster.nodes[2].process.send_signal(signal.SIGCONT)
+        self.expect(TAKES_WRITES, "4 of 4 nodes")
+
+    def test_removed_node_after_later_changes_of_membership(self) -> None:
+        cluster = self.cluster([1, 2, 3], leader=1)
+        removed = cluster.nodes.pop(0)
+        cluster.change("member", "remove", removed.id)
+        notice = f"ode 1 at {removed.address} was removed from the cluster"
+        self.expect(f"N{notice}")
+
+        cluster.add(later := cluster.start_waiting(4))
+        cluster.change("member", "promote", later.id)
+        cluster.elect(later)
+        for shown in self.watch(3):
+            self.assertTrue(shown.startswith(f"N{notice}"), shown)
+            self.assertNotRegex(shown, "takes (no )?writes|No leader|no longer the leader")
+        status = cluster.kv("status", via=removed)
+        self.assertEqual((status.returncode, status.stdout.splitlines()[0]), (0, f"n{notice}"))
+        self.assertRegex(status.stdout, f"4 +{later.address} +voter +leader")
+
+        # Now no node that it knows responds.
+        for node in cluster.nodes[:2]:
+            cluster.change("member", "remove", node.id)
+            node.kill()
+        status = cluster.kv("status", via=removed)
+        self.assertTrue(status.stdout.startswith(f"n{notice}; to see a cluster"), status.stdout)
+        self.assertNotIn("no leader", status.stdout)
+
+    def test_waiting_node_that_becomes_a_learner_and_dies(self) -> None:
+        cluster = self.cluster([1, 2, 3])
+        node = cluster.start_waiting(4)
+        self.page.open(node.url)
+        shown = self.expect(f"Node 4 at {node.address} is in no cluster yet")
+        self.assertNotRegex(shown, "takes (no )?writes|No leader|Nothing.")
+        self.page.screenshot("waiting_node")
+        status = cluster.kv("status", via=node).stdout
+        self.assertTrue(status.startswith(f"node 4 at {node.address} is in no cluster yet"), status)
+        self.assertNotIn("no leader", status)
+        cluster.add(node)
+        self.expect(TAKES_WRITES, "4 of 4 nodes")
+
+        self.page.open(cluster.nodes[0].url)
+        node.kill()
+        warning = "Node 4 does not respond to the leader"
+        self.assertNotIn("may not survive", self.expect(TAKES_WRITES, "learner, no response", warning))
+        self.page.evaluate("document.getElementById('pause').click()")
+        self.expect(UNKNOWN, warning)
+
     def test_partition(self) -> None:
         cluster = self.cluster()
         cluster.isolated = cluster.nodes[0]
         self.expect("Cluster kv takes no writes here", "they may serve their own clients")
         for shown in self.watch(4):
             self.assertFalse(shown.startswith(TAKES_WRITES), shown)
+            self.assertNotIn("no longer the leader", shown)
         self.page.screenshot("partition_minority")
 
         self.page.open(cluster.nodes[1].url)

@@ -66,6 +66,22 @@ fn dashboard_reports_all_nodes_and_leader_failure() {
 }
 
 #[test]
+fn removed_node_says_so_first_and_does_not_speak_for_the_cluster() {
+    let cluster = Cluster::start(3, &DASHBOARD);
+    let removed = &cluster.nodes[(cluster.leader() + 1) % 3];
+    cluster.kv(&["member", "remove", &removed.id.to_string()]).ok();
+    let notice = format!("node {} at {} was removed from the cluster", removed.id, removed.address);
+    let data =
+        until_dashboard(dashboard_address(removed), &notice, |data| data["writes"]["reason"] == notice);
+    assert!(data["leader"].is_null() && data["members"].as_array().unwrap().len() == 1, "{data}");
+    assert!(!data["attention"].to_string().contains("leader"), "{data}");
+    until("the status of the members", || {
+        let status = removed.kv(&["status"]);
+        (status.code == Some(0) && status.out.starts_with(&notice)).then_some(()).ok_or(status.out)
+    });
+}
+
+#[test]
 fn dashboard_works_with_tls() {
     let directory = tempfile::tempdir().unwrap();
     let certs = directory.path().join("certs");

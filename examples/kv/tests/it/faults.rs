@@ -180,7 +180,7 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     assert_is_reported(leader, &mut apply_lags, HealthFault::ApplyStalled);
     until("the leader's view", || {
         let out = leader.kv(&["status"]).out;
-        if out.contains("node 3 responds to the leader, but not to this client") { Ok(()) } else { Err(out) }
+        out.contains("node 3 has recently responded to the leader, but not to").then_some(()).ok_or(out)
     });
     set_stall_timeout(600_000);
     disk.resume("state");

@@ -53,7 +53,7 @@ fn group_line(log: &Log, group: &GroupContent) -> String {
 fn torn(found: &Verified) -> Option<String> {
     found.is_torn.then(|| {
         format!(
-            "torn at offset {} of {}: an unacknowledged write was in flight; the node drops it at start",
+            "torn at offset {} of {}: the last write is incomplete, as after a crash; the node drops it at start",
             found.end,
             found.file.display()
         )

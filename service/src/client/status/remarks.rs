@@ -19,7 +19,7 @@ pub(crate) struct Remark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
     NoLeader,
-    /// A member does not respond to the leader.
+    /// A voter does not respond to the leader.
     Unreachable,
     DataLost,
     DiskFull,
@@ -78,7 +78,8 @@ impl ClusterStatus {
             let problem = self.contact_error(one);
             let remedy = self.remedy(one).map(|remedy| format!("; {remedy}")).unwrap_or_default();
             let text = format!("node {id} does not respond to the leader{problem}{remedy}");
-            return Some(Remark { topic: Topic::Unreachable, text });
+            let topic = if one.is_voter() { Topic::Unreachable } else { Topic::Other };
+            return Some(Remark { topic, text });
         }
         let Problem { cause, text } = problem?;
         let text = if is_active.is_none() || *cause != Cause::Unreachable {
@@ -93,7 +94,8 @@ impl ClusterStatus {
                  `member address`"
             )
         } else {
-            format!("node {id} responds to the leader, but not to this client: {text}")
+            // If it hangs, the leader notices that only after a timeout.
+            format!("node {id} has recently responded to the leader, but not to this client: {text}")
         };
         Some(Remark { topic: Topic::Other, text })
     }
@@ -146,6 +148,7 @@ impl ClusterStatus {
             return Some(Remark { topic: Topic::Other, text });
         }
         let (topic, text) = match self.leader_status() {
+            None if self.only_non_member().is_some() => return None,
             None if self.has_lost_majority() => {
                 (Topic::NoLeader, format!("no leader has responded, and {MAJORITY_LOST}"))
             }

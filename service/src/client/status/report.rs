@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::non_members::NonMember;
 use crate::proto::{Fault, Losses, Member, NodeStatus, PeerStatus, StatusResponse};
 
 /// The status of all members.
@@ -11,8 +12,10 @@ use crate::proto::{Fault, Losses, Member, NodeStatus, PeerStatus, StatusResponse
 pub struct ClusterStatus {
     /// The leader, if it has responded.
     pub leader: Option<u64>,
-    /// The members, ordered by id.
+    /// The members, ordered by id. If no member was found, only the node that was asked.
     pub members: Vec<MemberStatus>,
+    /// The nodes that were asked, and are no members.
+    pub(crate) non_members: Vec<NonMember>,
 }
 
 /// A member, and the status that it reports.
@@ -56,7 +59,7 @@ impl ClusterStatus {
         // If two nodes claim to lead, the one with the lower term is deposed.
         let statuses = members.iter().filter_map(|one| one.status.as_ref());
         let leader = statuses.filter(|status| status.role == "leader").max_by_key(|status| status.term);
-        Self { leader: leader.map(|status| status.id), members }
+        Self { leader: leader.map(|status| status.id), members, non_members: Vec::new() }
     }
 
     pub(super) fn leading(&self) -> Option<&MemberStatus> {
@@ -119,14 +122,15 @@ impl ClusterStatus {
         if one.status.as_ref().is_some_and(|status| status.fatal.is_some()) {
             return Some("stopped");
         }
-        // An outsider may be joining, or have lost its data without knowing it yet.
-        let is_known = |status: &NodeStatus| status.standing != "outsider";
+        // An outsider may be joining, or have lost its data without knowing it yet. Nobody watches a removed node.
+        let is_known =
+            |status: &NodeStatus| status.standing != "outsider" && self.only_non_member().is_none();
         let fault = self.faults_of(one).first().map(|fault| fault.name.as_str());
         let fault = fault.or((one.cause() == Some(Cause::Moved)).then_some("moved"));
         fault.or(one.status.as_ref().is_some_and(is_known).then_some("ok"))
     }
 
-    /// The keys `leader`, `members` and `faults`.
+    /// The keys `leader`, `members`, `non_members` and `faults`.
     pub(crate) fn to_json(&self) -> Value {
         let faults = self.members.iter().flat_map(|one| {
             self.faults_of(one).into_iter().map(|Fault { name, cause, remedy }| {
@@ -134,7 +138,8 @@ impl ClusterStatus {
             })
         });
         let members: Vec<_> = self.members.iter().map(|one| self.member_json(one)).collect();
-        json!({ "leader": self.leader, "members": members, "faults": faults.collect::<Vec<_>>() })
+        let faults: Vec<_> = faults.collect();
+        json!({ "leader": self.leader, "members": members, "non_members": self.non_members, "faults": faults })
     }
 
     fn member_json(&self, one: &MemberStatus) -> Value {

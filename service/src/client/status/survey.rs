@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use openconsensus_network_grpc::cluster::format_id;
 
 use super::clocks::offset_ms;
+use super::non_members::{NonMember, is_member};
 use super::report::{Cause, ClusterStatus, MemberStatus, Problem};
 use crate::address::for_clients;
 use crate::client::call::{Safety, Target};
@@ -28,22 +30,31 @@ pub async fn cluster_status(client: &Admin, timeout: Duration) -> Result<Cluster
         };
         Ok(survey(hasty, first).await)
     };
-    Ok(tokio::try_join!(hasty.check_slow_endpoints(), report)?.1)
+    let endpoints = join_all(
+        client
+            .endpoints()
+            .iter()
+            .map(|endpoint| async move { Admin::from(hasty.unpinned()).status(endpoint).await.ok() }),
+    );
+    let ((), mut report, endpoints) =
+        tokio::try_join!(hasty.check_slow_endpoints(), report, endpoints.map(Ok))?;
+    report.add_non_members(endpoints.iter().flatten());
+    Ok(report)
 }
 
-/// As [`cluster_status`], but begins at the node `endpoint`, so that members which hang cost the client's timeout only once.
+/// What the node at `endpoint` knows: the status of its cluster if it is a member, and otherwise only its own. Unlike
+/// with [`cluster_status`], members that hang cost the client's timeout only once.
 #[cfg(feature = "dashboard")]
 pub(crate) async fn cluster_status_at(client: &Admin, endpoint: &str) -> Result<ClusterStatus, ClientError> {
     let response = client.status_at(client.plan(Target::Only(endpoint), Safety::Read)).await?;
-    let Some(first) = response.status.filter(|status| status.cluster_id.is_some()) else {
-        return cluster_status(client, client.timeout()).await;
-    };
-    let membership = first.membership.clone();
-    let report = survey(client, first).await;
-    Ok(match report.leader_status().filter(|leader| leader.membership != membership) {
-        Some(leader) => survey(client, leader.clone()).await,
-        None => report,
-    })
+    let own = response.status.unwrap_or_default();
+    if is_member(&own) {
+        let report = survey(client, own.clone()).await;
+        if !report.has_removed(&own) {
+            return Ok(report);
+        }
+    }
+    Ok(non_member(client, own).await)
 }
 
 /// The status of an endpoint that belongs to no cluster yet, if none does. Such a node rejects a client that names a cluster.
@@ -54,25 +65,65 @@ async fn waiting_node(client: &Admin) -> Option<NodeStatus> {
     if found.iter().any(|status| status.cluster_id.is_some()) {
         return None;
     }
-    // It may be replaying the memberships of any cluster.
-    found.pop().map(|status| NodeStatus { membership: None, ..status })
+    found.pop()
 }
 
-/// Asks the members that `first` lists.
+/// Asks the members that `first` lists, and then those that a more up-to-date member lists, until there are no others.
 async fn survey(client: &Admin, first: NodeStatus) -> ClusterStatus {
-    let mut members = first.membership.unwrap_or_default().members;
-    if members.is_empty() {
-        // The node belongs to no cluster yet, so it is the only one to show.
-        members.push(Member { id: first.id, address: first.address, kind: "no member yet".into() });
+    // A node that is joining may be replaying the memberships of any cluster.
+    let Some(cluster) = first.cluster_id.as_deref() else { return non_member(client, first).await };
+    let (mut latest, mut all) = (first.clone(), Vec::new());
+    loop {
+        all = fetch_members(client, &latest, all).await;
+        let statuses = all.iter().filter_map(|one| one.status.as_ref());
+        let position = |status: &NodeStatus| (status.last_term, status.last_index);
+        let newer = statuses
+            .filter(|status| status.cluster_id.is_some() && position(&latest) < position(status))
+            .max_by_key(|status| position(status));
+        match newer.filter(|newer| newer.membership != latest.membership) {
+            Some(newer) => latest = newer.clone(),
+            None => break,
+        }
     }
-    let cluster = first.cluster_id.as_deref();
-    let mut all = join_all(members.into_iter().map(|member| fetch_status(client, member, cluster))).await;
     if all.iter().any(|one| one.status.is_none()) {
-        find_moved(client, &mut all, cluster).await;
+        find_moved(client, &mut all, Some(cluster)).await;
+    }
+    // The cluster may have replaced all nodes that a removed one knows.
+    if !is_member(&first) && !all.iter().filter_map(|one| one.status.as_ref()).any(is_member) {
+        return non_member(client, first).await;
     }
     all.sort_by_key(|one| one.member.id);
     let mut report = ClusterStatus::new(all);
     report.add_clock_faults();
+    report
+}
+
+/// The status of the members that `lister` lists. Those in `asked` are not asked again.
+async fn fetch_members(
+    client: &Admin,
+    lister: &NodeStatus,
+    mut asked: Vec<MemberStatus>,
+) -> Vec<MemberStatus> {
+    let members = lister.membership.iter().flat_map(|membership| membership.members.clone());
+    join_all(members.map(|member| {
+        let is_same = |one: &MemberStatus| one.member.id == member.id && one.member.address == member.address;
+        let known = asked.iter().position(is_same).map(|at| asked.swap_remove(at));
+        async move {
+            match known {
+                Some(known) => MemberStatus { member, ..known },
+                None => fetch_status(client, member, lister.cluster_id.as_deref()).await,
+            }
+        }
+    }))
+    .await
+}
+
+/// A report about only this node, which waits for a cluster or was removed from one.
+async fn non_member(client: &Admin, status: NodeStatus) -> ClusterStatus {
+    let node = NonMember::of(&status);
+    let mut report =
+        ClusterStatus::new(vec![fetch_status(client, node.row(), status.cluster_id.as_deref()).await]);
+    report.non_members.push(node);
     report
 }
 
@@ -89,12 +140,6 @@ async fn fetch_status(client: &Admin, member: Member, cluster: Option<&str>) -> 
     let Some(status) = details.status.take() else {
         return silent.with_problem(Cause::Other, format!("{} responded without a status", member.address));
     };
-    if details.clock_ms == 0 {
-        return silent.with_problem(
-            Cause::Other,
-            "it runs a release before 0.2.0: use the `status` of that release".to_owned(),
-        );
-    }
     let pin = wrong_pin(client, &status);
     // A node without a cluster may be a member that has lost its data.
     if status.id != member.id || status.cluster_id.as_deref().is_some_and(|id| Some(id) != cluster) {

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::report::{ClusterStatus, MemberStatus};
 use crate::proto::condition::Kind;
-use crate::proto::{Fault, ZonesResponse};
+use crate::proto::{Fault, Zone, ZonesResponse};
 
 /// Whether a cluster takes writes, and why not.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -16,10 +16,15 @@ pub(crate) enum Writes {
     /// Not through the nodes in reach. Those out of reach are a quorum, so they are down, or serve on their side of a partition.
     NotHere(String),
     Unknown(String),
+    /// The node that was asked is no member, and so cannot tell.
+    NoMember(String),
 }
 
 impl ClusterStatus {
     pub(crate) fn writes(&self) -> Writes {
+        if let Some(node) = self.only_non_member() {
+            return Writes::NoMember(node.to_string());
+        }
         if let Some(witness) = self.stuck_witness() {
             return Writes::No(format!("only the witness {} has the latest entries", witness.id));
         }
@@ -49,6 +54,15 @@ impl ClusterStatus {
         if let Some(reason) = self.missing_zones(zones, is_up) {
             return Writes::No(reason);
         }
+        // The leader counts a node that hangs as active until a timeout.
+        let responds = |one: &MemberStatus| is_up(one) && one.status.is_some();
+        if self.missing_quorum(responds).is_some() || self.missing_zones(zones, responds).is_some() {
+            let silent = self.members.iter().filter(|one| is_up(one) && !responds(one));
+            let nodes = Vec::from_iter(silent.map(|one| format!("node {}", one.member.id))).join(" and ");
+            return Writes::Unknown(format!(
+                "a write needs more nodes, and there is no response from {nodes}"
+            ));
+        }
         // The node rejects clients, unless it is a sole voter that another cluster has only called.
         if leader.details.faults.iter().any(|fault| fault.name == Fault::OTHER_CLUSTER) {
             return Writes::Unknown(format!("its leader, node {id}, sees another cluster"));
@@ -61,9 +75,8 @@ impl ClusterStatus {
             && let Some(status) = &only.status
         {
             let reason = status.fatal.as_ref().or(status.conditions.last());
-            let role = if only.is_voter() { "does not lead" } else { "is in no cluster yet" };
             let reason = reason.map(|reason| format!("; {reason}")).unwrap_or_default();
-            return Writes::No(format!("node {} {role}{reason}", status.id));
+            return Writes::No(format!("node {} does not lead{reason}", status.id));
         }
         let is_silent =
             |id: &u64| self.members.iter().any(|one| one.member.id == *id && one.status.is_none());
@@ -88,13 +101,16 @@ impl ClusterStatus {
     }
 
     fn missing_zones(&self, zones: &ZonesResponse, is_up: impl Fn(&MemberStatus) -> bool) -> Option<String> {
-        let counts = |one: &&MemberStatus| {
-            let needs_snapshot = self.peer(one.member.id).is_some_and(|peer| peer.progress == "snapshot");
-            is_up(one) && !needs_snapshot && !is_witness(one)
+        let counts = |one: &MemberStatus| {
+            is_up(one) && self.peer(one.member.id).is_none_or(|peer| peer.progress != "snapshot")
         };
-        let (up, down): (Vec<_>, Vec<_>) = zones.zones.iter().partition(|zone| {
-            self.members.iter().filter(counts).any(|one| zone.members.contains(&one.member.id))
-        });
+        // A zone that has only witnesses never counts, so it is not missing either.
+        let replicas = |zone: &Zone| {
+            let in_zone = self.members.iter().filter(|one| zone.members.contains(&one.member.id));
+            Vec::from_iter(in_zone.filter(|one| !is_witness(one)))
+        };
+        let (up, down): (Vec<_>, Vec<_>) = (zones.zones.iter().filter(|zone| !replicas(zone).is_empty()))
+            .partition(|zone| replicas(zone).into_iter().any(counts));
         let (required, down) =
             (zones.commit_zones as usize, Vec::from_iter(down.iter().map(|zone| &*zone.name)));
         (1 < required && up.len() < required).then(|| {
@@ -128,7 +144,7 @@ fn obstacle_at(leader: &MemberStatus) -> Option<&'static str> {
 mod tests {
     use super::super::report::Cause;
     use super::*;
-    use crate::proto::{Condition, Losses, Member, NodeStatus, PeerError, PeerStatus, Zone};
+    use crate::proto::{Condition, Losses, Member, NodeStatus, PeerError, PeerStatus};
 
     /// Node 1 leads, and shares zone a with node 2. Nodes in `killed` refuse connections, and their leader has yet to time out.
     fn cluster(commit_zones: u32, killed: &[u64]) -> ClusterStatus {
@@ -170,10 +186,38 @@ mod tests {
     }
 
     #[test]
+    fn needed_node_that_hangs_ends_the_promise_before_its_leader_notices() {
+        let with_hung = |commit_zones, hung: &[u64]| {
+            let mut report = cluster(commit_zones, hung);
+            report.members[0].status.as_mut().unwrap().peer_errors.clear();
+            report.writes()
+        };
+        assert_eq!(with_hung(1, &[3]), Writes::Yes);
+        assert_eq!(with_hung(2, &[2]), Writes::Yes);
+        assert!(matches!(with_hung(2, &[3]), Writes::Unknown(why) if why.ends_with("from node 3")));
+        assert!(matches!(with_hung(1, &[2, 3]), Writes::Unknown(why) if why.ends_with("node 2 and node 3")));
+    }
+
+    #[test]
+    fn zone_of_a_witness_is_not_named_as_missing() {
+        let mut report = cluster(2, &[3]);
+        report.members[1].member.kind = "witness".into();
+        let zones = &mut report.members[0].details.losses.as_mut().unwrap().zones.as_mut().unwrap().zones;
+        zones[0].members = vec![1];
+        zones.push(Zone { name: "w".into(), members: vec![2], ..Zone::default() });
+        assert!(matches!(report.writes(), Writes::No(why) if why.ends_with("in zone b can store it")));
+    }
+
+    #[test]
     fn killed_follower_is_not_said_to_respond() {
         let mut report = cluster(1, &[3]);
         let remarks = report.remarks().concat();
-        assert!(!remarks.contains("responds") && !remarks.contains("member address"), "{remarks}");
+        assert!(
+            !remarks.contains("responds")
+                && !remarks.contains("responded")
+                && !remarks.contains("member address"),
+            "{remarks}"
+        );
         report.members[0].status.as_mut().unwrap().peers[1].is_inbound_only = true;
         assert!(report.remarks().concat().contains("member address"));
     }
