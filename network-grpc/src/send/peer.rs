@@ -134,7 +134,12 @@ pub(crate) struct ErrorLog {
     pub(crate) error: Option<PeerError>,
     /// The kind and time of the last error that was logged as a warning or higher.
     logged: Option<(PeerErrorKind, Instant)>,
+    /// The times of the first and the last error of the latest outage.
+    outage: Option<(Instant, Instant)>,
 }
+
+/// A shorter outage causes no warning, because the peer may only be starting or stopping.
+const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
 /// Repeated failures of one kind are logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -222,7 +227,7 @@ impl<C: TypeConfig> Link<C> {
     /// Records a successful handshake, and clears the error.
     pub(crate) fn opened(&self, negotiated: Negotiated) {
         self.negotiated.send_replace(Some(negotiated));
-        *self.error_log() = ErrorLog::default();
+        self.error_log().on_connected();
     }
 
     pub(crate) fn closed(&self) {
@@ -292,21 +297,55 @@ impl<C: TypeConfig> Link<C> {
 impl ErrorLog {
     /// Records an error, and logs it subject to the rate limit.
     pub(crate) fn add(&mut self, kind: PeerErrorKind, text: String) {
-        let should_log = match self.logged {
-            None => true,
-            Some((logged, at)) => logged != kind || LOG_INTERVAL <= at.elapsed(),
-        };
-        if should_log {
-            self.logged = Some((kind, Instant::now()));
+        let now = Instant::now();
+        // A connection that keeps breaking is one outage.
+        let ongoing = self.outage.filter(|(_, last)| self.error.is_some() || now < *last + OUTAGE_MIN);
+        let since = ongoing.map_or(now, |(since, _)| since);
+        self.outage = Some((since, now));
+        let is_brief =
+            matches!(kind, PeerErrorKind::Unreachable | PeerErrorKind::Broken) && now < since + OUTAGE_MIN;
+        let is_repeated = self.logged.is_some_and(|(logged, at)| logged == kind && now < at + LOG_INTERVAL);
+        if is_brief && ongoing.is_none() {
+            tracing::info!("{text}");
+        } else if is_brief || is_repeated {
+            tracing::debug!("{text}");
+        } else {
+            self.logged = Some((kind, now));
             match kind {
                 PeerErrorKind::Unsendable => tracing::error!("{text}"),
                 PeerErrorKind::Unreachable | PeerErrorKind::Refused | PeerErrorKind::Broken => {
                     tracing::warn!("{text}");
                 }
             }
-        } else {
-            tracing::debug!("{text}");
         }
         self.error = Some(PeerError { kind, text, at: SystemTime::now() });
+    }
+
+    fn on_connected(&mut self) {
+        (self.error, self.logged) = (None, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn outage_causes_a_warning_only_if_it_lasts() {
+        let mut log = ErrorLog::default();
+        for reconnects in [false, true] {
+            for second in 0..=OUTAGE_MIN.as_secs() {
+                log.add(PeerErrorKind::Broken, String::new());
+                assert_eq!(log.logged.is_some(), second == OUTAGE_MIN.as_secs(), "after {second} s");
+                if reconnects {
+                    log.on_connected();
+                }
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            log.on_connected();
+            tokio::time::advance(OUTAGE_MIN).await;
+        }
+        log.add(PeerErrorKind::Refused, String::new());
+        assert!(log.logged.is_some(), "waiting does not end a rejection");
     }
 }

@@ -43,8 +43,7 @@ async fn main() -> anyhow::Result<()> {
         raft.read().await?; // makes the next read linearizable
         println!("node {} reads {:?}", raft.id(), reader.read(|map| map.0.get("hello").cloned())?);
     }
-    for (raft, _, _serving) in running {
-        raft.leave().await.ok(); // saves the state; the nodes that still run warn that it is gone
-    }
+    // Saves the states. To stop one node of a cluster that goes on, call `leave`.
+    tokio::join!(running[0].0.shutdown(), running[1].0.shutdown(), running[2].0.shutdown());
     Ok(())
 }
