@@ -2,6 +2,7 @@
 
 mod json;
 mod size;
+mod transcode;
 
 use openconsensus::{MessagePackCodec, MessagePackOptions, UnknownFields};
 use serde::Serialize;

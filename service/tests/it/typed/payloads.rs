@@ -34,7 +34,7 @@ async fn write(address: &str, encoding: i32, commands: &[&[u8]]) -> WriteRespons
 }
 
 async fn query(address: &str, encoding: Encoding, data: &[u8]) -> QueryResponse {
-    let request = QueryRequest { query: payload(data), encoding: encoding.into(), freshness: None };
+    let request = QueryRequest { query: payload(data), encoding: encoding.into(), ..Default::default() };
     call(address, "/openconsensus.data.v1.Data/Query", request).await
 }
 
@@ -57,7 +57,7 @@ async fn invalid_command_rejects_its_request_before_anything_is_written() {
         (Encoding::MessagePack, packed(&large), "`colour`"),
         (Encoding::Json, [&text, &b" 1"[..]].concat(), "trailing characters"),
         (Encoding::MessagePack, [&bytes, &b"\x01"[..]].concat(), "bytes are left over"),
-        (Encoding::Json, vec![b'['; 100_000], "nested too deep"),
+        (Encoding::Json, vec![b'['; 100_000], "recursion limit exceeded"),
         (Encoding::MessagePack, [&b"\x81\xa1x"[..], &[0x91; 100_000]].concat(), "nested too deep"),
         (Encoding::Json, br#"{"name":"a","amount":1,"amount":2}"#.into(), "duplicate field `amount`"),
         (Encoding::Json, br#"{"name":"a"}"#.into(), "missing field `amount`"),
@@ -139,6 +139,7 @@ async fn json_round_trips_exactly_or_is_rejected() {
         // Parsed as an `f64` first, this one would be rounded twice.
         Numbers::Single(vec![7.038531e-26, 0.1, f32::MAX]),
         Numbers::Wide(u128::MAX, i128::MIN),
+        Numbers::Any(json!({ "1e": -1e-300, "123456789012345678901": [0, true, 1], "\n": 1, "n": 2 })),
         Numbers::Any(
             json!([u64::MAX, i64::MIN, [], {}, [[null]], { "\\\":,": "]}ü\n", "": [true, false, ""] }]),
         ),
@@ -153,6 +154,7 @@ async fn json_round_trips_exactly_or_is_rejected() {
     assert_eq!(mirror(r#"{"Double":[123456789012345680000]}"#).await.failure, None);
     for (text, problem) in [
         (r#"{"Any":123456789012345678901}"#, "would round the integer"),
+        (r#"{"Any":[{"a":{"a":1},"b":2,"a":3}]}"#, "duplicate key"),
         (r#"{"Single":[1e39]}"#, "out of range"),
         (r#"{"Map":{"a":1,"\u0061":2}}"#, "duplicate key"),
     ] {
