@@ -101,7 +101,9 @@ class Process:
 class Stream:
     """A subscription at one node."""
 
-    def __init__(self, router: Router, link: Link, metadata: Metadata, request: data.SubscribeRequest) -> None:
+    def __init__(
+        self, router: Router, link: Link, metadata: Metadata, request: data.SubscribeRequest
+    ) -> None:
         self._pages = DataStub(link.channel).Subscribe(request, metadata=metadata)
         self.router, self.link = router, router.acquire(link)
 
