@@ -19,13 +19,6 @@ pub trait Application: Sized + 'static {
     /// The version in `status`, `--version` and the metrics.
     const VERSION: &'static str = "unversioned";
 
-    /// A command that the leader appends ahead of each request of a client, such as one that expires old data. It changes what
-    /// clients see without changing `apply`, so earlier releases still replay the log. The request does not depend on its outcome.
-    ///
-    /// It costs a log entry per request, and the commands of one request, or of concurrent ones, may follow each other without it.
-    /// So a new application should not use it for expiry, but compare with the time of its [`Stamp`](crate::Stamp) in `apply`.
-    const PRELUDE: Option<CommandOf<Self>> = None;
-
     /// The store, such as `InMemory<Self>`.
     type Store: Queryable<Types: StoredConfig>;
 

@@ -1,7 +1,6 @@
 //! The node of an [`Application`]: it serves the typed protocol, and records what it applies for subscriptions.
 
 mod data;
-mod prelude;
 mod recorded;
 pub(crate) mod saved;
 

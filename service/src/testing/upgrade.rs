@@ -39,8 +39,7 @@ pub fn check_upgrade<Old: Application, New: Application>(
         }
         send::<New, Old>(&replayed).map_err(|error| stops("old", &replayed, &error))?;
     }
-    let prelude = New::PRELUDE;
-    for command in new.iter().chain(&prelude) {
+    for command in new {
         send::<New, New>(command).map_err(|error| stops("new", command, &error))?;
         if TypesOf::<New>::command_version(command) <= old_schema.newest() {
             send::<New, Old>(command).map_err(|error| needs_version(stops("old", command, &error)))?;

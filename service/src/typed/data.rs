@@ -10,7 +10,6 @@ use openconsensus_store_state::StoredConfig;
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::prelude::after_prelude;
 use super::recorded::AppliedBatch;
 use crate::application::{CommandOf, TypesOf};
 use crate::grpc::raw::{
@@ -79,9 +78,7 @@ impl<A: Application> DataService<A> {
             Some(session) => in_session(session, &numbers, commands).map_err(refused)?,
             None => commands.into(),
         };
-        let write = self.node.raft().write_many(commands);
-        let responses =
-            after_prelude::<A, _>(self.node.raft(), write).await.map_err(IntoFailure::into_failure)?;
+        let responses = self.node.raft().write_many(commands).await.map_err(IntoFailure::into_failure)?;
         Ok(WriteResponse {
             failure: None,
             responses: responses.iter().map(|response| Payload::of(response, encoding)).collect(),
