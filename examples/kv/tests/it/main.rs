@@ -16,6 +16,7 @@ mod metrics;
 mod migrate;
 mod nodes;
 mod operating;
+mod oversized;
 mod pins;
 mod repair;
 mod script;
