@@ -1,24 +1,24 @@
 //! A lease service: each name has at most one holder, until the lease is released or expires.
 use openconsensus_service::{Application, BoxError, InMemory, Leader, LogTime, Stamp, State};
-use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, sync::Arc, time::Duration};
 
-mod upgrade;
-type Service = upgrade::Compatible; // In a copy, delete that module, and write `Leases` here.
+mod upgrade; // In a copy, delete this module and its task in `main`, and write `Leases` below.
+type Service = upgrade::Compatible;
 
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Leases(BTreeMap<String, Lease>);
 
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Lease {
-    holder: String,
+    holder: Arc<str>,  // Each response shares it.
     token: (u64, u64), // The fencing token: the term and log index of the grant.
     expires_ms: u64,
 }
 
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 enum Command {
-    Acquire { name: String, holder: String, seconds: u64 }, // Also renews.
-    Release { name: String, holder: String },
+    Acquire { name: String, holder: Arc<str>, seconds: u64 }, // Also renews.
+    Release { name: String, holder: Arc<str> },
     Expire, // Frees the memory of expired leases.
 }
 
@@ -51,6 +51,15 @@ impl Application for Leases {
     fn query_at(leases: &Self, name: String, now: LogTime) -> Result<Option<Lease>, BoxError> {
         Ok(Self::query(leases, name)?.filter(|lease| now.as_millis() < lease.expires_ms))
     }
+    fn validate(command: &Command) -> Result<(), BoxError> {
+        match command {
+            // Each denial repeats the holder, so a long one would make small requests expensive.
+            Command::Acquire { name, holder, .. } if 1024 < name.len() || 256 < holder.len() => {
+                Err("a name may have 1024 bytes, and a holder 256".into())
+            }
+            Command::Acquire { .. } | Command::Release { .. } | Command::Expire => Ok(()),
+        }
+    }
 }
 
 async fn expire(leader: Leader<Service>) {
@@ -61,5 +70,5 @@ async fn expire(leader: Leader<Service>) {
 }
 
 fn main() -> ExitCode {
-    openconsensus_service::main_with::<Service>(|node| node.leader_task(expire))
+    openconsensus_service::main_with::<Service>(|node| node.leader_task(expire).leader_task(upgrade::switch))
 }

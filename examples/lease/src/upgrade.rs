@@ -1,16 +1,41 @@
-//! Applies commands as the earlier releases of this example do, so that their stored logs replay and their nodes can share a cluster.
+//! Replays the logs of the earlier releases of this example with the results that they had.
 //!
 //! In those releases, only `Expire` frees an expired lease: until then, `apply` denies it to another holder. A log with such a denial
-//! must not replay as a grant. So `Compatible` keeps that rule, and the leader writes `Expire` ahead of each request that writes.
-//! An index by expiry keeps that cheap, also when a restart replays the log.
+//! must not replay as a grant. So `Compatible` keeps that rule until the leader has acquired the lease [`SWITCH`], which never
+//! expires. Those logs have an `Expire` for each request, which an index by expiry keeps cheap.
 //!
-//! A copy of the example has no such logs. Delete this file there, and make `Service` in `main.rs` an alias of `Leases`.
+//! A copy of the example has no such logs, and needs no such file.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use openconsensus_service::{Application, BoxError, InMemory, LogTime, Stamp, State};
+use openconsensus_service::{Application, BoxError, InMemory, Leader, LogTime, Schema, Stamp, State};
 
 use crate::{Command, Lease, Leases};
+
+/// While a lease of this name exists, an expired lease is free at once. As a lease, it needs no new type of command or snapshot.
+const SWITCH: &str = "\0lease schema 2";
+
+const SWITCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Acquires [`SWITCH`] once all members support it.
+pub(crate) async fn switch(leader: Leader<Compatible>) {
+    while !leader.read(Compatible::has_switched).unwrap_or(false) {
+        // A write that waits for the members would delay those of clients.
+        if leader.raft().schema_version().await.is_ok_and(|version| 2 <= version) {
+            let _ = leader.write(switch_command()).await; // The next round retries a failed write.
+        }
+        tokio::time::sleep(SWITCH_INTERVAL).await;
+    }
+}
+
+fn switch_command() -> Command {
+    Command::Acquire { name: SWITCH.into(), holder: "upgrade".into(), seconds: u64::MAX }
+}
+
+fn names_switch(command: &Command) -> bool {
+    matches!(command, Command::Acquire { name, .. } | Command::Release { name, .. } if name == SWITCH)
+}
 
 /// Has the snapshots and digests of `Leases`.
 #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
@@ -19,6 +44,12 @@ pub(crate) struct Compatible {
     leases: Leases,
     /// The expiry and name of each lease. It is not stored.
     by_expiry: BTreeSet<(u64, String)>,
+}
+
+impl Compatible {
+    fn has_switched(&self) -> bool {
+        self.leases.0.contains_key(SWITCH)
+    }
 }
 
 impl From<Leases> for Compatible {
@@ -38,7 +69,14 @@ impl State for Compatible {
     type Command = Command;
     type Response = Option<Lease>;
 
+    const SCHEMA: Schema = Schema::new("lease", 1..=2);
+
+    fn command_version(command: &Command) -> u32 {
+        if names_switch(command) { 2 } else { 1 }
+    }
+
     fn apply(&mut self, command: &Command, stamp: Stamp) -> Option<Lease> {
+        let has_switched = self.has_switched();
         let Self { leases, by_expiry } = self;
         let (Command::Acquire { name, holder, .. } | Command::Release { name, holder }) = command else {
             while by_expiry.first().is_some_and(|(expires_ms, _)| *expires_ms <= stamp.time.as_millis()) {
@@ -47,7 +85,8 @@ impl State for Compatible {
             return None;
         };
         if let Some(lease) = leases.0.get(name) {
-            if lease.holder != *holder {
+            let is_free = has_switched && lease.expires_ms <= stamp.time.as_millis();
+            if lease.holder != *holder && !is_free {
                 return Some(lease.clone());
             }
             by_expiry.remove(&(lease.expires_ms, name.clone()));
@@ -60,7 +99,6 @@ impl State for Compatible {
 
 impl Application for Compatible {
     const NAME: &str = Leases::NAME;
-    const PRELUDE: Option<Command> = Some(Command::Expire);
     type Store = InMemory<Self>;
     type Query = String;
     type Output = Option<Lease>;
@@ -69,8 +107,17 @@ impl Application for Compatible {
         Leases::query(leases, name)
     }
 
-    fn query_at(Self { leases, .. }: &Self, name: String, now: LogTime) -> Result<Option<Lease>, BoxError> {
-        Leases::query_at(leases, name, now)
+    fn query_at(state: &Self, name: String, now: LogTime) -> Result<Option<Lease>, BoxError> {
+        // A lease that `apply` would deny is not free.
+        if state.has_switched() {
+            Leases::query_at(&state.leases, name, now)
+        } else {
+            Self::query(state, name)
+        }
+    }
+
+    fn validate(command: &Command) -> Result<(), BoxError> {
+        if names_switch(command) { Err("this name is reserved".into()) } else { Leases::validate(command) }
     }
 }
 
@@ -81,27 +128,38 @@ mod tests {
     use super::*;
 
     /// The holder after `a` has acquired a lease for one second at time 0, and `b` has tried at `ms`.
-    fn holder_after<S: State<Command = Command, Response = Option<Lease>>>(ms: u64) -> String {
-        let mut state = S::default();
+    fn holder_after<S: State<Command = Command, Response = Option<Lease>>>(mut state: S, ms: u64) -> String {
         let mut acquire = |holder: &str, index, ms| {
             let command = Command::Acquire { name: "n".into(), holder: holder.into(), seconds: 1 };
             state.apply(&command, Stamp { log_id: LogId::new(1, index), time: LogTime::from_millis(ms) })
         };
         acquire("a", 1, 0);
-        acquire("b", 2, ms).unwrap().holder
+        acquire("b", 2, ms).unwrap().holder.to_string()
     }
 
     #[test]
     fn an_expired_lease_is_free_without_expire() {
-        assert_eq!([999, 1000].map(holder_after::<Leases>), ["a", "b"]);
+        assert_eq!([999, 1000].map(|ms| holder_after(Leases::default(), ms)), ["a", "b"]);
+        let mut state = Compatible::default();
+        state.apply(&switch_command(), Stamp { log_id: LogId::new(1, 1), time: LogTime::ZERO });
+        let from_snapshot = Compatible::from(state.leases);
+        assert_eq!([999, 1000].map(|ms| holder_after(from_snapshot.clone(), ms)), ["a", "b"]);
+    }
+
+    #[test]
+    fn neither_a_client_nor_an_old_node_handles_the_switch() {
+        let release = Command::Release { name: SWITCH.into(), holder: "upgrade".into() };
+        assert!(Compatible::validate(&release).is_err() && Compatible::validate(&switch_command()).is_err());
+        assert_eq!([switch_command(), Command::Expire].each_ref().map(Compatible::command_version), [2, 1]);
     }
 
     #[test]
     fn expire_removes_what_a_scan_would() {
         let mut state = Compatible::default();
         for index in 1..2000_u64 {
-            let (name, holder) = (format!("n{}", index % 7), format!("h{}", index % 5 / 3));
+            let (name, holder) = (format!("n{}", index % 7), format!("h{}", index % 5 / 3).into());
             let command = match index % 11 {
+                _ if index == 1000 => switch_command(),
                 0 | 5 => Command::Expire,
                 3 => Command::Release { name, holder },
                 _ => Command::Acquire { name, holder, seconds: index % 4 },
@@ -129,6 +187,6 @@ mod tests {
 
     #[test]
     fn a_stored_denial_of_an_expired_lease_replays_as_a_denial() {
-        assert_eq!(holder_after::<Compatible>(1000), "a");
+        assert_eq!(holder_after(Compatible::default(), 1000), "a");
     }
 }

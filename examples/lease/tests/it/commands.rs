@@ -33,6 +33,28 @@ fn only_the_holder_renews_or_releases_and_the_leader_expires() {
 }
 
 #[test]
+fn a_name_or_holder_over_its_limit_is_refused() {
+    let (nodes, text) = (one_node(), |bytes| "x".repeat(bytes));
+    for (name, holder) in [(1025, 1), (1, 257)] {
+        let command = acquire(&text(name), &text(holder), 60);
+        let done = output(&mut nodes.cli.command("client", &["write", &command]));
+        assert_eq!(done.status.code(), Some(5), "{done:?}");
+        assert!(nodes.cli.query(&text(name)).is_null());
+    }
+    assert_eq!(nodes.cli.write(&acquire(&text(1024), &text(256), 60))["holder"], text(256));
+}
+
+#[test]
+fn a_request_takes_one_entry() {
+    let nodes = one_node();
+    // The leader's timer may write in between.
+    eventually_blocking("two grants in consecutive entries", || {
+        let [first, second] = ["a", "b"].map(|name| token(&nodes.cli.grant(name)).1);
+        (second == first + 1).then_some(()).ok_or("another entry is between them")
+    });
+}
+
+#[test]
 fn an_expired_lease_is_free_at_once() {
     let nodes = one_node();
     let (cli, release) = (&nodes.cli, json!({ "Release": { "name": "n", "holder": "other" } }).to_string());
