@@ -1,5 +1,6 @@
 //! The standard gRPC health and reflection services.
 
+mod limited;
 pub(crate) mod raw;
 
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::Builder;
+
+pub use limited::{Limit, LimitedCodec, embedded_messages};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: usize = 4096;
