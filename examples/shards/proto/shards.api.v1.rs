@@ -71,7 +71,7 @@ pub struct CommitRequest {
     /// From Begin. Never use it for a second set of writes, which could be taken for a retry and skipped.
     #[prost(uint64, tag = "1")]
     pub timestamp: u64,
-    /// The last write to a key wins.
+    /// At most 100,000. The last write to a key wins.
     #[prost(message, repeated, tag = "2")]
     pub writes: ::prost::alloc::vec::Vec<Write>,
 }
@@ -186,7 +186,7 @@ pub mod store_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::LimitedCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shards.api.v1.Store/Get");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("shards.api.v1.Store", "Get"));
@@ -205,7 +205,7 @@ pub mod store_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::LimitedCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shards.api.v1.Store/Put");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("shards.api.v1.Store", "Put"));
@@ -224,7 +224,7 @@ pub mod store_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::LimitedCodec::default();
             let path = http::uri::PathAndQuery::from_static("/shards.api.v1.Store/Scan");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("shards.api.v1.Store", "Scan"));
@@ -243,7 +243,7 @@ pub mod store_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::LimitedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/shards.api.v1.Store/Begin",
             );
@@ -264,7 +264,7 @@ pub mod store_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::api::LimitedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/shards.api.v1.Store/Commit",
             );
@@ -419,7 +419,7 @@ pub mod store_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::LimitedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -462,7 +462,7 @@ pub mod store_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PutSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::LimitedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -505,7 +505,7 @@ pub mod store_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::LimitedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -548,7 +548,7 @@ pub mod store_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BeginSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::LimitedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -591,7 +591,7 @@ pub mod store_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::api::LimitedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

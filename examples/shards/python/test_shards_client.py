@@ -20,6 +20,7 @@ class ClientTest(unittest.TestCase):
     def setUpClass(cls) -> None:
         shards, data = os.environ["SHARDS"], cls.enterClassContext(tempfile.TemporaryDirectory())
         serve = [shards, "serve", "1", "--listen", "127.0.0.1:0", "--data-dir", data]
+        serve += ["--disk-reserve-bytes=0"]
         host = cls.enterClassContext(subprocess.Popen(serve, stdout=subprocess.PIPE, text=True))
         cls.addClassCleanup(host.kill)
         assert host.stdout

@@ -13,7 +13,7 @@ pub(crate) fn clients_may_send(request: &Request) -> bool {
         | Request::Time
         | Request::Map
         | Request::Why(_) => true,
-        Request::Change { command, .. } => clients_may_propose(command),
+        Request::Change { command, .. } | Request::Restore { command, .. } => clients_may_propose(command),
         Request::Close(_) | Request::Report(_) | Request::Wish(_) => false,
     }
 }
@@ -24,7 +24,8 @@ fn clients_may_propose(command: &Command) -> bool {
         | Command::Lock { .. }
         | Command::Commit { .. }
         | Command::GiveUp { .. }
-        | Command::LookAt { .. } => true,
+        | Command::LookAt { .. }
+        | Command::Restoring { .. } => true,
         Command::Collect { .. }
         | Command::Begin(_)
         | Command::Split { .. }

@@ -5,12 +5,15 @@ use std::time::Duration;
 use openconsensus::TokioRuntime;
 use openconsensus_network_grpc::Services;
 use openconsensus_service::unstable::Intake;
+use openconsensus_service::unstable::grpc::{self, Limit, embedded_messages};
 use tonic::Extensions;
 use tonic::{Request, Response, Status};
 
 use crate::client::{Error, Transaction};
 use crate::grpc::Grpc;
+use crate::limits::WRITES_MAX;
 use crate::load::GrpcClient;
+use crate::protocol::Invalid;
 use crate::replicas::Logs;
 use crate::server::Server;
 use crate::versions::Timestamp;
@@ -34,12 +37,27 @@ pub(crate) const PENDING_BYTES_MAX: usize = 256 << 20;
 const DESCRIPTORS: &[u8] = include_bytes!("../proto/shards.api.v1.binpb");
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The codec of the generated code.
+type LimitedCodec<T, U> = grpc::LimitedCodec<T, U, CommitRequest>;
+
+impl Limit for CommitRequest {
+    fn check(encoded: &[u8]) -> Result<(), Status> {
+        const WRITES: u32 = 2;
+        match embedded_messages(encoded, WRITES).nth(WRITES_MAX) {
+            Some(_) => {
+                Err(Status::invalid_argument(format!("a commit may have at most {WRITES_MAX} writes")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
 struct Api<L>(Server<TokioRuntime, L, Grpc>);
 
 /// The API, with gRPC reflection and health. A host is `SERVING` while it can read the timestamp oracle.
 pub(crate) fn services<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Services {
     let api = StoreServer::new(Api(server.clone())).max_decoding_message_size(REQUEST_BYTES_MAX);
-    openconsensus_service::unstable::grpc::with_health_and_reflection(
+    grpc::with_health_and_reflection(
         Services::default().with(Intake::new(PENDING_BYTES_MAX, REQUEST_BYTES_MAX).before(api)),
         SERVICE_NAME,
         DESCRIPTORS,
@@ -55,7 +73,11 @@ pub(crate) fn services<L: Logs>(server: Server<TokioRuntime, L, Grpc>) -> Servic
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         match &error {
-            Error::Invalid(invalid) => Self::invalid_argument(invalid.to_string()),
+            Error::Invalid(Invalid::DiskFull(reason)) => Self::resource_exhausted(reason),
+            Error::Invalid(invalid @ Invalid::Restoring) => Self::failed_precondition(invalid.to_string()),
+            Error::Invalid(invalid @ (Invalid::TooOldToCommit | Invalid::Other(_))) => {
+                Self::invalid_argument(invalid.to_string())
+            }
             Error::Conflict(_) => Self::aborted(error.to_string()),
             Error::Unavailable(reason) => Self::unavailable(reason),
             Error::Unknown => Self::unknown(error.to_string()),

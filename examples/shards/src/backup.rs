@@ -11,6 +11,7 @@ use cli_common::progress::Progress;
 use futures::{TryStreamExt, stream};
 
 use crate::cli::StoreArgs;
+use crate::client::Restore;
 use crate::control::DeploymentId;
 use crate::limits::check_pair;
 use crate::region::Key;
@@ -148,16 +149,18 @@ pub(crate) async fn restore(RestoreArgs { store, file, overwrite }: RestoreArgs)
     if !overwrite && !client.scan(b"", b"", 1).await?.is_empty() {
         return Err(Failure::refused("the store is not empty: restore into a new one, or pass --overwrite"));
     }
-    let progress = Progress::new("pairs", Some(count));
-    let write = async |page: Vec<(Key, Value)>| {
-        let pairs = page.len() as u64;
-        client.put_all(page.into_iter().map(|(key, value)| (key, Some(value))).collect()).await?;
-        progress.advance(pairs);
-        Ok(())
+    let write_all = async {
+        let (restore, progress) = (Restore::begin(client).await?, Progress::new("pairs", Some(count)));
+        let write = async |page: Vec<(Key, Value)>| {
+            let pairs = page.len() as u64;
+            restore.put_all(page).await?;
+            progress.advance(pairs);
+            Ok(())
+        };
+        stream::iter(pages(&file)?).try_for_each_concurrent(PAGES_IN_FLIGHT, &write).await?;
+        restore.finish().await.map_err(Failure::from)
     };
-    let written = stream::iter(pages(&file)?).try_for_each_concurrent(PAGES_IN_FLIGHT, &write).await;
-    drop(progress);
-    written.map_err(|Failure { exit, text }| Failure {
+    write_all.await.map_err(|Failure { exit, text }| Failure {
         exit,
         text: format!("{text}; the restore is incomplete: run it again with --overwrite"),
     })?;

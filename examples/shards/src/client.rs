@@ -8,6 +8,7 @@ use std::time::Duration;
 use openconsensus::{AsyncRuntime, GroupId};
 
 use crate::command::{Answer, Command, Refused};
+use crate::limits::check_lookup;
 use crate::protocol::{Failure, Invalid, Reply, Request, Transport};
 use crate::region::{Key, Region};
 use crate::route::{Route, Routes};
@@ -21,11 +22,13 @@ mod cursor;
 mod directory;
 mod link;
 mod locks;
+mod restore;
 mod transaction;
 
 use attempts::InDoubt;
 pub use cursor::Cursor;
 use link::Link;
+pub use restore::Restore;
 pub use transaction::Transaction;
 
 /// The default deadline of a request, including retries.
@@ -40,8 +43,8 @@ pub enum Error {
     /// The request timed out, and was not applied.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// The request was not applied, and a retry cannot succeed.
-    #[error("invalid request: {0}")]
+    /// The request was not applied, and a retry cannot succeed, or not before an operator has acted.
+    #[error("{}", .0.describe())]
     Invalid(Invalid),
     /// The request may have been applied, or may still be.
     #[error("outcome unknown: the request timed out and may have been applied")]
@@ -52,6 +55,8 @@ pub enum Error {
 pub struct Client<R, T> {
     inner: Arc<Inner<R, T>>,
     timeout: Duration,
+    /// Whether its commands are those of a [`Restore`].
+    is_restore: bool,
 }
 
 struct Inner<R, T> {
@@ -84,6 +89,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
                 latest: AtomicU64::new(0),
             }),
             timeout: TIMEOUT,
+            is_restore: false,
         }
     }
 
@@ -252,7 +258,14 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             }
             Ok(answer)
         };
-        let request = |region| Request::Change { region, command: command() };
+        let request = |region| {
+            let command = command();
+            if self.is_restore {
+                Request::Restore { region, command }
+            } else {
+                Request::Change { region, command }
+            }
+        };
         let has_many_keys = 1 < command().keys().count();
         self.ask((key, has_many_keys), in_doubt, request, parse).await
     }
@@ -267,6 +280,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     }
 
     async fn get_at(&self, key: &[u8], at: Timestamp) -> Result<Option<Value>, Error> {
+        check_lookup(key).map_err(Error::Invalid)?;
         let request = |region| Request::Get { region, key: key.into(), at };
         let parse = |reply| {
             let Reply::Value(value, commit) = reply else { return Err(unexpected(&reply)) };
@@ -330,7 +344,7 @@ fn unexpected(reply: &Reply) -> Error {
 
 impl<R, T> Clone for Client<R, T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), timeout: self.timeout }
+        Self { inner: self.inner.clone(), timeout: self.timeout, is_restore: self.is_restore }
     }
 }
 

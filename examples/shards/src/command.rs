@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use openconsensus::GroupId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_bytes::ByteBuf;
 
 use crate::directory;
 use crate::region::{Key, Region};
@@ -36,6 +37,7 @@ pub enum Command {
         /// The transaction's start timestamp.
         start: Timestamp,
         /// The primary key, whose lock decides the transaction.
+        #[serde(with = "serde_bytes")]
         primary: Key,
         /// The transaction's writes in this region.
         writes: Vec<Write>,
@@ -47,6 +49,7 @@ pub enum Command {
         /// The commit timestamp.
         commit: Timestamp,
         /// The transaction's keys in this region.
+        #[serde(deserialize_with = "byte_strings")]
         keys: Vec<Key>,
     },
     /// Rolls back a transaction, and prevents it from locking these keys again.
@@ -55,6 +58,7 @@ pub enum Command {
         /// The transaction's start timestamp.
         start: Timestamp,
         /// The transaction's keys in this region.
+        #[serde(deserialize_with = "byte_strings")]
         keys: Vec<Key>,
     },
     /// Checks a transaction's status at its primary key. Rolls it back unless it is committed or has an unexpired
@@ -64,6 +68,7 @@ pub enum Command {
         /// The transaction's start timestamp.
         start: Timestamp,
         /// The primary key.
+        #[serde(with = "serde_bytes")]
         primary: Key,
     },
     /// Removes MVCC versions that no snapshot needs.
@@ -104,6 +109,19 @@ pub enum Command {
     },
     /// Changes the directory. Other groups reject it.
     Directory(directory::Command),
+    /// Begins or ends a restore. In between, the region serves only that restore, and so do the regions that are split off it. A merged
+    /// region keeps the state of its left part, so send this to the regions in key order. The response is [`Region`](Answer::Region).
+    Restoring {
+        /// A key of the region.
+        #[serde(with = "serde_bytes")]
+        key: Key,
+        /// Whether the restore begins.
+        is_restoring: bool,
+    },
+}
+
+fn byte_strings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Key>, D::Error> {
+    Ok(Vec::<ByteBuf>::deserialize(deserializer)?.into_iter().map(ByteBuf::into_vec).collect())
 }
 
 /// The response to a command that succeeded.
@@ -121,6 +139,8 @@ pub enum Answer {
     Split(Region, Region),
     /// The directory's response.
     Directory(directory::Answer),
+    /// The region that applied the command.
+    Region(Region),
 }
 
 /// Why a command was rejected. It had no effect.
@@ -154,7 +174,7 @@ impl Command {
                 Box::new(writes.iter().map(|write| &write.key))
             }
             Self::Commit { keys, .. } | Self::GiveUp { keys, .. } => Box::new(keys.iter()),
-            Self::LookAt { primary, .. } => Box::new(std::iter::once(primary)),
+            Self::LookAt { primary: key, .. } | Self::Restoring { key, .. } => Box::new(std::iter::once(key)),
             Self::Collect { .. }
             | Self::Begin(_)
             | Self::Split { .. }
@@ -177,7 +197,9 @@ impl Command {
             Self::Write { writes, .. } => of_writes(writes),
             Self::Lock { primary, writes, .. } => primary.len() + of_writes(writes),
             Self::Commit { keys, .. } | Self::GiveUp { keys, .. } => of_keys(keys),
-            Self::LookAt { primary: key, .. } | Self::Split { key, .. } => key.len() + 100,
+            Self::LookAt { primary: key, .. } | Self::Split { key, .. } | Self::Restoring { key, .. } => {
+                key.len() + 100
+            }
             // Very small rows take up to twice their accounted size in the log.
             Self::Join { right, .. } => 2 * right.bytes() as usize,
             Self::Collect { .. } | Self::Begin(_) | Self::Close { .. } => 0,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use cli_common::outcome::{Failure, Result};
 use openconsensus::PostcardCodec;
 use openconsensus_service::unstable::lease_promise;
+use openconsensus_store_common::reserve::Reserve;
 use openconsensus_wal::{HostLog, Identity, WalOptions, inspect};
 
 use crate::Shard;
@@ -18,14 +19,24 @@ pub(crate) const LOG: &str = "log";
 
 type Stores = Replicas<Arc<HostLog<Shard, PostcardCodec>>>;
 
-/// Opens the stores of a host that is to serve. Creates them only in a directory that has nothing else.
-pub(crate) fn open(dir: &Path, host: u64, cache_mib: u32) -> Result<Stores> {
+/// Opens the stores and the disk reserve of a host that is to serve. Creates them only in a directory that has nothing else.
+pub(crate) fn open(dir: &Path, host: u64, cache_mib: u32, reserve_bytes: u64) -> Result<(Stores, Reserve)> {
     cli_common::new_directory::check_complete(dir)?;
     if !dir.join(DATABASE).exists() {
-        cli_common::data_dir::check_unused(dir, &[LOG, &format!("{DATABASE}.new"), lease_promise::FILE])?;
+        cli_common::data_dir::check_unused(
+            dir,
+            &[LOG, &format!("{DATABASE}.new"), lease_promise::FILE, "reserve"],
+        )?;
     }
     openconsensus_store_common::files::create_dir(dir).map_err(Failure::refused)?;
-    open_stores(dir, host, cache_mib).map_err(|error| Failure::refused(with_remedy(&error, host)))
+    let no_reserve =
+        |error| Failure::refused(format!("cannot reserve disk space in {}: {error}", dir.display()));
+    // Before the stores: on a full disk, the reserve is the only space that they can get.
+    let reserve = Reserve::open_deferred(dir, reserve_bytes).map_err(no_reserve)?;
+    let stores =
+        open_stores(dir, host, cache_mib).map_err(|error| Failure::refused(with_remedy(&error, host)))?;
+    reserve.activate().map_err(no_reserve)?;
+    Ok((stores, reserve))
 }
 
 /// Checks both stores before it writes to either, so that rejected data stays unchanged.

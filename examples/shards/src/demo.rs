@@ -99,7 +99,7 @@ fn serve(hosts: &mut Cluster, id: u64, args: &DemoArgs, flags: &[&str]) -> Resul
     let (id_text, region_mib) = (id.to_string(), args.region_mib.to_string());
     let mut serve: Vec<OsString> =
         ["serve", &id_text, "--listen", &host.address, "--region-mib", &region_mib].map(Into::into).to_vec();
-    serve.extend(["--data-dir".into(), host.data_dir.clone().into()]);
+    serve.extend(["--disk-reserve-bytes=0".into(), "--data-dir".into(), host.data_dir.clone().into()]);
     serve.extend(flags.iter().map(Into::into));
     Ok(host.start(&serve)?)
 }

@@ -40,13 +40,18 @@ impl Golden {
         );
     }
 
-    /// Takes the lines from the one called `name` on.
-    fn split_off(&mut self, name: &str) -> Self {
-        Self(self.0.split_off(self.0.find(name).unwrap()))
-    }
-
     fn assert_matches(&self, name: &str) {
-        let file = format!("{}/tests/golden/{name}-{FORMAT_NOW}.txt", env!("CARGO_MANIFEST_DIR"));
+        let path = |format: u64| format!("{}/tests/golden/{name}-{format}.txt", env!("CARGO_MANIFEST_DIR"));
+        // Format 3 only adds lines, and its log has one more region.
+        for line in std::fs::read_to_string(path(2)).unwrap().lines() {
+            let is_kept = self.0.lines().any(|actual| actual == line);
+            assert!(
+                is_kept
+                    || ["single \"format\"", "single \"next space\""].iter().any(|row| line.starts_with(row)),
+                "format 2 has lost {line}"
+            );
+        }
+        let file = path(FORMAT_NOW);
         let golden = std::fs::read_to_string(&file).unwrap_or_default();
         let difference = golden.lines().zip(self.0.lines()).find(|(golden, actual)| golden != actual);
         assert!(

@@ -21,9 +21,12 @@ use crate::control::{ControlRequest, ControlResponse, Delivery, DeploymentId, Li
 use crate::protocol::{Failure, RESPONSE_TIMEOUT, Reply, Request, Transport};
 use crate::replicas::Logs;
 use crate::server::Server;
+use decode::{CONTROL_STRUCTURE_BYTES_MAX, STRUCTURE_BYTES_MAX, decode};
 use generated::shards_client::ShardsClient;
 use generated::shards_server::{Shards, ShardsServer};
 use generated::{Answer, Question};
+
+mod decode;
 
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all)]
 mod generated {
@@ -225,25 +228,24 @@ impl<L: Logs> Shards for Service<L> {
         // The request counts as pending until its extensions are dropped.
         let (metadata, extensions, Question { postcard }) = call.into_parts();
         let may_administer = !self.restricts_administration || is_admin(&extensions);
-        let undecodable = |error| {
-            Status::invalid_argument(format!("cannot decode the request: {}", explain_postcard(error)))
-        };
-        let denied = || postcard::to_vec(&Err::<(), _>(access::denial()));
+        let rejected = |failure: Failure| postcard::to_vec(&Err::<(), _>(failure));
         let response = if let Some(control) = postcard.strip_prefix(&CONTROL) {
-            let request: ControlRequest = postcard::from_bytes(control).map_err(undecodable)?;
-            if may_administer || access::clients_may_query(&request.0) {
-                let response = Box::pin(self.server.control(from_metadata(&metadata)?, request)).await;
-                postcard::to_vec(&response.map_err(|error| rejection(&error))?)
-            } else {
-                denied()
+            match decode::<ControlRequest>(control, CONTROL_STRUCTURE_BYTES_MAX)? {
+                Ok(request) if may_administer || access::clients_may_query(&request.0) => {
+                    let response = Box::pin(self.server.control(from_metadata(&metadata)?, request)).await;
+                    postcard::to_vec(&response.map_err(|error| rejection(&error))?)
+                }
+                Ok(_) => rejected(access::denial()),
+                Err(failure) => rejected(failure),
             }
         } else {
             check_deployment(&self.server, &metadata)?;
-            let request = postcard::from_bytes(&postcard).map_err(undecodable)?;
-            if may_administer || access::clients_may_send(&request) {
-                postcard::to_vec(&self.server.answer(request).await)
-            } else {
-                denied()
+            match decode::<Request>(&postcard, STRUCTURE_BYTES_MAX)? {
+                Ok(request) if may_administer || access::clients_may_send(&request) => {
+                    postcard::to_vec(&self.server.answer(request).await)
+                }
+                Ok(_) => rejected(access::denial()),
+                Err(failure) => rejected(failure),
             }
         };
         let postcard = response.map_err(|error| Status::internal(error.to_string()))?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use openconsensus::GroupId;
 
 use crate::region::{Key, Region};
+use crate::versions::KEY_BYTES_MAX;
 
 /// One request in this many has its key sampled.
 const REQUESTS_PER_SAMPLE: u64 = 16;
@@ -42,7 +43,7 @@ impl LoadTracker {
         let mut regions = self.lock();
         let stats = regions.entry(region).or_default();
         stats.count += 1;
-        if stats.count.is_multiple_of(REQUESTS_PER_SAMPLE) {
+        if stats.count.is_multiple_of(REQUESTS_PER_SAMPLE) && key.len() <= KEY_BYTES_MAX {
             let slot = (stats.count / REQUESTS_PER_SAMPLE % SAMPLES_MAX) as usize;
             match stats.keys.get_mut(slot) {
                 Some(old) => *old = key.into(),

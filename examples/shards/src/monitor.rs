@@ -1,5 +1,6 @@
 //! Watches a host's storage, and serves `/metrics` and `/health`.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use openconsensus::export::HostExporter;
 use openconsensus::{AsyncRuntime, Fatal, GroupId, RaftMetrics, RoleName, TokioRuntime};
 use openconsensus_network_grpc::Tls;
 use openconsensus_service::unstable::http::{Pages, Reply, reply, text};
+use openconsensus_store_common::reserve::{Reserve, Room};
 use serde_json::json;
 
 use crate::Shard;
@@ -23,18 +25,33 @@ const DISK_INTERVAL: Duration = Duration::from_millis(500);
 
 const ROUTES: &str = "the metrics are at /metrics, and the health check at /health\n";
 
-/// Keeps the host's report of its disk space current.
+/// Keeps the host's report of its disk space current. While it rejects writes, its leaders hand over to replicas that have space.
 pub(crate) async fn watch_disk<L: Logs>(
     server: &Server<TokioRuntime, L, Grpc>,
     dir: &Path,
+    reserve: &Reserve,
     free_bytes_min: u64,
 ) -> ! {
     let (mut was_full, mut ticks) = (false, tokio::time::interval(DISK_INTERVAL));
+    // The replicas that were told that the disk is full.
+    let mut told = BTreeSet::new();
     loop {
         ticks.tick().await;
+        let rejects_writes = reserve.room() != Room::Enough;
+        if rejects_writes || !told.is_empty() {
+            let before = std::mem::take(&mut told);
+            for (group, raft) in server.host().nodes() {
+                if before.contains(&(group, raft.id())) != rejects_writes {
+                    // It fails only if the replica has stopped.
+                    drop(raft.set_disk_full(rejects_writes));
+                }
+                told.extend(rejects_writes.then_some((group, raft.id())));
+            }
+        }
         let Ok(free_bytes) = openconsensus_store_common::room::free_bytes(dir) else { continue };
         // The margin keeps replicas from returning as soon as their departure has freed some space.
-        let is_full = free_bytes < free_bytes_min + if was_full { free_bytes_min / 2 } else { 0 };
+        let is_full =
+            rejects_writes || free_bytes < free_bytes_min + if was_full { free_bytes_min / 2 } else { 0 };
         if is_full && !was_full {
             tracing::warn!(free_bytes, "the disk is almost full; replicas move to other hosts if possible");
         }

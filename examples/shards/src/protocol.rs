@@ -23,6 +23,7 @@ pub enum Request {
         /// The region.
         region: GroupId,
         /// The key.
+        #[serde(with = "serde_bytes")]
         key: Key,
         /// The read timestamp.
         at: Timestamp,
@@ -32,8 +33,10 @@ pub enum Request {
         /// The region.
         region: GroupId,
         /// The first key.
+        #[serde(with = "serde_bytes")]
         from: Key,
         /// The exclusive end of the range; empty for no end.
+        #[serde(with = "serde_bytes")]
         to: Key,
         /// The read timestamp.
         at: Timestamp,
@@ -51,7 +54,7 @@ pub enum Request {
     /// Closes a region for a merge, and returns its contents. This host must lead the region.
     Close(GroupId),
     /// Finds the region of a key and its hosts. Only hosts with a replica of the directory serve it.
-    Locate(Key),
+    Locate(#[serde(with = "serde_bytes")] Key),
     /// Reads the directory's whole state.
     Map,
     /// Gets a new timestamp from the oracle, greater than all that it has issued.
@@ -62,6 +65,13 @@ pub enum Request {
     Why(GroupId),
     /// An operator's request to the scheduler.
     Wish(Wish),
+    /// A [`Change`](Self::Change) by a restore, which a region accepts although it is [restoring](Command::Restoring).
+    Restore {
+        /// The region.
+        region: GroupId,
+        /// The command.
+        command: Command,
+    },
 }
 
 /// A host's heartbeat to the directory, with the state of the regions that it leads.
@@ -89,7 +99,7 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
     /// Splits the region of this key, which becomes the first key of the new region.
-    Split(Key),
+    Split(#[serde(with = "serde_bytes")] Key),
     /// Merges the next region into this one.
     Merge(GroupId),
     /// Transfers the region's leadership to its replica on this host.
@@ -173,12 +183,12 @@ pub enum Failure {
     /// The host cannot serve the request, for this reason. The request had no effect.
     #[error("{0}")]
     Unavailable(String),
-    /// A retry cannot succeed. The request had no effect.
-    #[error("invalid request: {0}")]
+    /// A retry cannot succeed, or not before an operator has acted. The request had no effect.
+    #[error("{}", .0.describe())]
     Invalid(Invalid),
 }
 
-/// What is wrong with a request.
+/// Why a request is not retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Invalid {
     /// The conflicts of the commit may have been garbage-collected.
@@ -187,6 +197,21 @@ pub enum Invalid {
     /// For example a size over its limit, or a timestamp that is too old or was never issued.
     #[error("{0}")]
     Other(String),
+    /// The disk of the region's leader is nearly full. Carries the remedy.
+    #[error("{0}")]
+    DiskFull(String),
+    /// The region may have only a part of a backup.
+    #[error("a restore has not finished: if it was interrupted, run it again with --overwrite")]
+    Restoring,
+}
+
+impl Invalid {
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Self::TooOldToCommit | Self::Other(_) => format!("invalid request: {self}"),
+            Self::DiskFull(_) | Self::Restoring => self.to_string(),
+        }
+    }
 }
 
 /// How long a client first waits for a host's response, before it tries another host.

@@ -21,7 +21,7 @@ use crate::data_dir;
 use crate::directory::{DIRECTORY, replica_id};
 use crate::region::Region;
 use crate::server::FIRST_REGION;
-use crate::store::{CACHE_MIB, Identity, Replica, Row, Store, Tables};
+use crate::store::{CACHE_MIB, Identity, RESTORING, Replica, Row, Store, Tables};
 use crate::versions::{Lock, Timestamp, decode, from_millis};
 
 mod plan;
@@ -158,6 +158,7 @@ async fn copy(piece: &Piece<'_>, store: &Store, target: &mut Replica) -> io::Res
             target.since = target.since.max(match row {
                 Row::Version(_, inverted, _) => !inverted,
                 Row::Lock(_, lock) => decode::<Lock>(lock)?.start,
+                Row::Mark(_, RESTORING) => 0,
                 Row::Mark(_, start) => *start,
             });
         }

@@ -185,6 +185,10 @@ impl Applying<'_, '_> {
                 }
                 Ok(Answer::Done)
             }
+            Command::Restoring { is_restoring, .. } => {
+                self.tables.set_restoring(&self.replica, *is_restoring)?;
+                return Ok(Ok(Answer::Region(region.clone())));
+            }
             Command::Close { bytes_max } => return self.close(*bytes_max),
             Command::Join { now, right } => return self.join(*now, right),
             Command::Split { version, key, bytes, group, replicas, leader } => {
@@ -254,6 +258,8 @@ impl Applying<'_, '_> {
             // If this host lags, it may already have another replica of the new region, with newer data.
             Some(id) if !self.tables.was_removed(group, id)? && self.tables.replica(group)?.is_none() => {
                 self.tables.put_replica(group, &new(id))?;
+                let is_restoring = self.tables.is_restoring(&self.replica)?;
+                self.tables.set_restoring(&new(id), is_restoring)?;
                 self.tables.put_applied(group, &applied)?;
                 self.split_offs.push(Born { group, id, parent: self.group, term: entry.log_id.term });
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cli::TlsArgs;
@@ -18,6 +19,7 @@ use openconsensus_service::unstable::address::parse_detour;
 use openconsensus_service::unstable::address::{has_any_port, parse_list, parse_port, parse_reachable};
 use openconsensus_service::unstable::http::Port;
 use openconsensus_service::unstable::{lease_promise, open_files};
+use openconsensus_store_common::reserve::Reserve;
 
 use crate::Shard;
 use crate::dashboard::Dashboard;
@@ -100,6 +102,10 @@ pub struct ServeArgs {
     /// With less free disk space, the host gets no new replicas, and its replicas move to other hosts
     #[arg(long, default_value_t = 128, value_name = "MIB")]
     min_free_mib: u32,
+    /// Disk space to reserve, capped at a quarter of the disk. A nearly full host releases it for deletes, and rejects writes that
+    /// add data. 0 disables it
+    #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
+    disk_reserve_bytes: u64,
     /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port
     #[arg(long)]
     expose_monitoring: bool,
@@ -135,7 +141,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     }
 
     tracing::info!(dir = %args.data_dir.display(), "verifying the data directory");
-    let replicas = data_dir::open(&args.data_dir, args.id, args.cache_mib)?;
+    let (replicas, reserve) =
+        data_dir::open(&args.data_dir, args.id, args.cache_mib, args.disk_reserve_bytes)?;
     lease_promise::keep(&args.data_dir).await?;
     let store = replicas.store().clone();
     let (host, network) = start_host(&args, tls.clone(), &replicas).await?;
@@ -150,6 +157,8 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
     let grpc = Grpc::new(tls.clone()).via(args.peer_via.iter().flatten().cloned().collect());
     let transport = (TokioRuntime, grpc);
     let server = Server::start(host.clone(), info, replicas, transport, args.join.concat(), goals);
+    let reserve = Arc::new(reserve);
+    server.set_reserve(reserve.clone());
     let requests = service(server.clone(), tls.is_some() && !args.tls_clients_administer);
     let serving =
         port.serve(network.service(host.clone()), Some(crate::api::services(server.clone()).with(requests)));
@@ -169,7 +178,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Exit> {
 
     let exit = tokio::select! {
         _ = signals.next() => Ok(Exit::Done),
-        failure = supervise(&args, &server, &store) => Err(failure),
+        failure = supervise(&args, &server, &store, &reserve) => Err(failure),
         reason = server.rejected_as_duplicate() => Err(Failure::refused(reason)),
         reason = fenced(&host) => Err(Failure::refused(reason)),
     };
@@ -272,6 +281,7 @@ async fn supervise<L: Logs>(
     args: &ServeArgs,
     server: &Server<TokioRuntime, L, Grpc>,
     store: &Store,
+    reserve: &Reserve,
 ) -> Failure {
     let dir = &args.data_dir;
     Failure::fatal(tokio::select! {
@@ -280,7 +290,7 @@ async fn supervise<L: Logs>(
             format!("{}: {}", dir.join(data_dir::DATABASE).display(), data_dir::with_remedy(&error, args.id))
         }
         (group, fatal) = storage_failure(server) => format!("{}: region {group}: {fatal}", dir.display()),
-        never = watch_disk(server, dir, u64::from(args.min_free_mib) << 20) => never,
+        never = watch_disk(server, dir, reserve, u64::from(args.min_free_mib) << 20) => never,
     })
 }
 

@@ -20,7 +20,7 @@ use crate::command::{Answer, Command};
 use crate::coordinator::Coordinator;
 use crate::directory::{DIRECTORY, HostInfo};
 use crate::hotspot::LoadTracker;
-use crate::limits::invalid;
+use crate::limits::{check_lookup, invalid};
 use crate::merging::close;
 use crate::protocol::{Failure, Reply, Request, Transport};
 use crate::replica::Born;
@@ -28,6 +28,7 @@ use crate::replicas::{Logs, Replicas};
 use crate::scheduler::Goals;
 use crate::versions::Timestamp;
 
+mod admission;
 mod advertised;
 mod bootstrap;
 mod confirm;
@@ -44,6 +45,7 @@ mod reads;
 mod reporting;
 mod writes;
 
+use admission::Writer;
 use control::Control;
 use data::DataPlane;
 use reporting::LedRegion;
@@ -166,11 +168,22 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// The request was rejected, or its outcome is unknown; see [`Failure`].
     #[doc(alias("handle"))]
     pub async fn answer(&self, request: Request) -> Result<Reply, Failure> {
+        match &request {
+            Request::Get { key, .. } | Request::Locate(key) => check_lookup(key),
+            Request::Scan { from, to, .. } => check_lookup(from).and(check_lookup(to)),
+            _ => Ok(()),
+        }
+        .map_err(Failure::Invalid)?;
         match request {
             Request::Get { region: DIRECTORY, .. } => self.read_local_oracle().await.map(Reply::Time),
             Request::Get { region, key, at } => self.get(region, &key, at).await,
             Request::Scan { region, from, to, at, limit } => self.scan(region, (&from, &to), at, limit).await,
-            Request::Change { region, command } => self.change(region, command).await.map(Reply::Changed),
+            Request::Change { region, command } => {
+                self.change(region, command, Writer::Client).await.map(Reply::Changed)
+            }
+            Request::Restore { region, command } => {
+                self.change(region, command, Writer::Restore).await.map(Reply::Changed)
+            }
             Request::Close(region) => {
                 close(&self.raft(region).await?, region, self.inner.replicas.store()).await
             }
@@ -218,12 +231,7 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
 
     /// Starts the region's clock for the term in which this host leads. Fails if it does not lead.
     async fn start_clock(&self, region: GroupId, raft: &Raft<Shard>) -> Result<(), Failure> {
-        let metrics = after_election(raft).await;
-        if metrics.role != RoleName::Leader {
-            let leader = metrics.leader.filter(|leader| *leader != raft.id());
-            let address = leader.and_then(|leader| metrics.membership.membership.node(leader).cloned());
-            return Err(Failure::NotLeader(address));
-        }
+        let metrics = as_leader(raft).await?;
         let clock = self.clock(region);
         let now = match clock.inherited(metrics.term) {
             Some(latest) => latest,
@@ -257,6 +265,16 @@ async fn after_election(raft: &Raft<Shard>) -> Arc<RaftMetrics<Shard>> {
     let wait = raft.wait(ELECTION_WAIT_MAX);
     let ended = wait.until("the election to end", |metrics| metrics.role != RoleName::Candidate);
     ended.await.unwrap_or_else(|_| raft.metrics().latest())
+}
+
+/// The metrics of a replica that leads, or else a redirect.
+async fn as_leader(raft: &Raft<Shard>) -> Result<Arc<RaftMetrics<Shard>>, Failure> {
+    let metrics = after_election(raft).await;
+    if metrics.role == RoleName::Leader {
+        return Ok(metrics);
+    }
+    let leader = metrics.leader.filter(|leader| *leader != raft.id());
+    Err(Failure::NotLeader(leader.and_then(|leader| metrics.membership.membership.node(leader).cloned())))
 }
 
 /// Proposes a command to a region that this host leads, and waits until it is applied.

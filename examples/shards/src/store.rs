@@ -51,7 +51,14 @@ const NEXT_SPACE: &str = "next space";
 const FORMAT: &str = "format";
 
 /// The version of rows, snapshots and logged commands. Raise it when their bytes or the effect of a command change.
-pub(crate) const FORMAT_NOW: u64 = 2;
+pub(crate) const FORMAT_NOW: u64 = 3;
+
+/// The oldest format that this program reads. Format 3 only adds to it.
+const FORMAT_OLDEST: u64 = 2;
+
+/// A region is restoring while its first key has a rollback mark with this timestamp, which no transaction has and GC never reaches.
+/// As a row, it travels in snapshots. On any other key, where a merge may leave it, it means nothing.
+pub(crate) const RESTORING: Timestamp = Timestamp::MAX;
 
 /// A replica's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +75,13 @@ pub(crate) struct Replica {
     pub(crate) since: Timestamp,
     /// It has applied nothing yet, so its log may not exist.
     pub(crate) is_new: bool,
+}
+
+impl Replica {
+    /// The key of the row [`RESTORING`].
+    fn restoring_mark(&self) -> (u64, &[u8], Timestamp) {
+        (self.space, &self.region.start, RESTORING)
+    }
 }
 
 /// A host's database. Clones are cheap and share it.
@@ -312,6 +326,17 @@ impl<'t> Tables<'t> {
     pub(crate) fn clear(&mut self, replica: &Replica) -> io::Result<()> {
         let Region { start, end, version, .. } = &replica.region;
         if *version == 0 { Ok(()) } else { self.rows(replica.space).clear(start, end) }
+    }
+
+    pub(crate) fn is_restoring(&self, replica: &Replica) -> io::Result<bool> {
+        Ok(self.marks.get(replica.restoring_mark()).map_err(io_error)?.is_some())
+    }
+
+    pub(crate) fn set_restoring(&mut self, replica: &Replica, is_restoring: bool) -> io::Result<()> {
+        let mark = replica.restoring_mark();
+        if is_restoring { self.marks.insert(mark, ()) } else { self.marks.remove(mark) }
+            .map(drop)
+            .map_err(io_error)
     }
 
     pub(crate) fn was_removed(&self, group: GroupId, id: u64) -> io::Result<bool> {

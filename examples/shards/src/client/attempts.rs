@@ -24,7 +24,7 @@ pub(super) struct InDoubt(Option<Instant>);
 
 impl InDoubt {
     pub(super) fn note(&mut self, request: &Request, sent: Instant) {
-        if matches!(request, Request::Change { .. }) {
+        if matches!(request, Request::Change { .. } | Request::Restore { .. }) {
             self.0.get_or_insert(sent);
         }
     }

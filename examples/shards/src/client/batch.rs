@@ -74,6 +74,24 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         command: impl Fn(&[Write]) -> Command,
     ) -> Result<(), Error> {
         let may_be_applied = AtomicBool::new(false);
+        match self.send_parts(writes, command, &may_be_applied).await {
+            Err(reason @ (Error::Unavailable(_) | Error::Invalid(_)))
+                if may_be_applied.load(Ordering::Relaxed) =>
+            {
+                tracing::warn!(%reason, "part of a batch failed");
+                Err(Error::Unknown)
+            }
+            result => result,
+        }
+    }
+
+    /// As [`for_each_part`](Self::for_each_part), but the error is that of one part. Sets `may_be_applied` if any part may have had an effect.
+    pub(super) async fn send_parts(
+        &self,
+        writes: Vec<Write>,
+        command: impl Fn(&[Write]) -> Command,
+        may_be_applied: &AtomicBool,
+    ) -> Result<(), Error> {
         let parts = self.parts(writes).await?;
         let mut pending: Vec<_> = parts.into_iter().map(|part| (part, InDoubt::default())).collect();
         while !pending.is_empty() {
@@ -84,16 +102,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             }
             let later = pending.split_off(count);
             let parts = std::mem::replace(&mut pending, later).into_iter();
-            for result in join_all(parts.map(|part| self.send_part(part, &command, &may_be_applied))).await {
-                match result {
-                    Err(reason @ (Error::Unavailable(_) | Error::Invalid(_)))
-                        if may_be_applied.load(Ordering::Relaxed) =>
-                    {
-                        tracing::warn!(%reason, "part of a batch failed");
-                        return Err(Error::Unknown);
-                    }
-                    result => pending.extend(result?),
-                }
+            for result in join_all(parts.map(|part| self.send_part(part, &command, may_be_applied))).await {
+                pending.extend(result?);
             }
         }
         Ok(())

@@ -1,10 +1,13 @@
 //! Commits a transaction: in one phase if it fits one log entry, otherwise in two.
 
+use std::sync::atomic::AtomicBool;
+
 use openconsensus::AsyncRuntime;
 
 use super::batch::check_sizes;
 use super::{Client, Error, rejection_error, write_command};
 use crate::command::{Answer, Command, Refused};
+use crate::limits::PAGE_BYTES;
 use crate::protocol::{Invalid, Transport};
 use crate::region::Key;
 use crate::transaction::{Outcome, Refusal, Write};
@@ -32,7 +35,9 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         let committed = |commit| Ok(Decision { result: Ok(commit), locked: Vec::new() });
         check_sizes(&writes)?;
         let Some(first) = writes.first() else { return committed(start) };
-        let is_one_part = self.parts(writes.clone()).await?.len() == 1;
+        let is_small = writes.len() == 1 || writes.iter().map(Write::bytes).sum::<usize>() <= PAGE_BYTES;
+        let region = self.route(&first.key).await?.region;
+        let is_one_part = is_small && writes.iter().all(|write| region.has(&write.key));
         if is_one_part {
             match self.change(&first.key, || write_command((start, true), start, &writes)).await {
                 Ok(Ok(Answer::Written(commit))) => return committed(commit),
@@ -60,7 +65,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
             locked.iter().min_by_key(|key| key.len().max(SHORT_KEY_BYTES)).expect("there is a write").clone();
         let lock = |part: &[Write]| Command::Lock { start, primary: primary.clone(), writes: part.to_vec() };
         let prepared = async {
-            self.for_each_part(writes, lock).await?;
+            // Locks decide nothing, so it does not matter which of them were written.
+            self.send_parts(writes, lock, &AtomicBool::new(false)).await?;
             self.time().await
         };
         let commit = match prepared.await {
@@ -100,7 +106,11 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         match self.change(primary, || Command::GiveUp { start, keys: vec![primary.into()] }).await {
             Ok(Err(Refused::Transaction(Refusal::Committed(commit)))) => Ok(Ok(commit)),
             // GC may have removed the record of an old commit, but not while the transaction's snapshot is readable.
-            Ok(Ok(_)) if self.scan_page(primary, &[], start, 0).await.is_ok() => Ok(Err(cause)),
+            Ok(Ok(_)) => match self.scan_page(primary, &[], start, 0).await {
+                // A region checks the snapshot's age first.
+                Ok(_) | Err(Error::Invalid(Invalid::Restoring)) => Ok(Err(cause)),
+                Err(_) => Err(Error::Unknown),
+            },
             Err(error @ Error::Invalid(_)) => Err(error),
             _ => Err(Error::Unknown),
         }

@@ -9,6 +9,7 @@ use openconsensus::AsyncRuntime;
 
 use super::attempts::InDoubt;
 use super::{Client, Error, rejection_error, unexpected};
+use crate::limits::check_lookup;
 use crate::protocol::{Reply, Request, Transport};
 use crate::region::Key;
 use crate::versions::{Pair, Timestamp, Value};
@@ -96,6 +97,7 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         at: Timestamp,
         limit: usize,
     ) -> Result<(Vec<Pair>, Option<Key>), Error> {
+        check_lookup(from).and(check_lookup(to)).map_err(Error::Invalid)?;
         let request =
             |region| Request::Scan { region, from: from.into(), to: to.into(), at, limit: limit as u64 };
         let parse = |reply| match reply {

@@ -103,6 +103,7 @@ fn commands() -> Vec<Command> {
         Command::Close { bytes_max: 201 },
         Command::Join { now: 201, right: contents() },
         Command::Directory(directory::Command::Ids(201)),
+        Command::Restoring { key: b"k".into(), is_restoring: true },
     ]
 }
 
@@ -137,6 +138,7 @@ fn requests_keep_their_bytes() {
         Request::Report(report),
         Request::Why(201),
         Request::Wish(Wish::Balance),
+        Request::Restore { region: 201, command: Command::Collect { before: 202 } },
     ];
     let wishes = [
         Wish::Split(b"k".into()),
@@ -182,6 +184,7 @@ fn responses_keep_their_bytes() {
         Answer::Collected(201),
         Answer::Split(Region::of_all_keys(1), region()),
         Answer::Directory(Done),
+        Answer::Region(region()),
     ];
     let orders = [
         Order::Add(201, "host:1".into()),
@@ -229,10 +232,10 @@ fn errors_keep_their_bytes() {
     ];
     let mut golden = Golden::default();
     golden.variants("Failure", &failures);
-    // It is only sent, so it needed no new format of the store.
-    let mut added = golden.split_off("Failure::Invalid");
-    added.variants("Invalid", &[Invalid::TooOldToCommit, Invalid::Other("reason".into())]);
-    added.assert_matches("invalid");
+    let reason = || "reason".to_owned();
+    let invalid =
+        [Invalid::TooOldToCommit, Invalid::Other(reason()), Invalid::DiskFull(reason()), Invalid::Restoring];
+    golden.variants("Invalid", &invalid);
     golden.variants("Refused", &refused);
     golden.variants("Refusal", &refusals);
     golden.assert_matches("errors");
@@ -241,7 +244,7 @@ fn errors_keep_their_bytes() {
 #[tokio::test]
 async fn host_log_command_guard_accepts_every_command() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, machine) = crate::data_dir::open(dir.path(), 1, 1).unwrap().open(7, 2001).await.unwrap();
+    let (log, machine) = crate::data_dir::open(dir.path(), 1, 1, 0).unwrap().0.open(7, 2001).await.unwrap();
     assert!(log.command_guard().is_some());
     let network = GrpcNetwork::<Shard, PostcardCodec>::new(GrpcConfig::new("shards"), 1).unwrap();
     let raft = Raft::start(2001, Config::default(), TokioRuntime, network, log, machine).await.unwrap();

@@ -69,7 +69,12 @@ fn a_log_replays_to_the_same_rows_and_snapshots() {
     let replicas = Replicas::new(store.clone(), MemLogs::default());
     let last = Region { start: b"z".into(), ..Region::of_all_keys(2) };
     let closing = vec![Command::Begin(last), Command::Close { bytes_max: 1 }];
-    let logs = [directory_commands().map(Command::Directory).into(), region_log(), closing, Vec::new()];
+    let restoring = vec![
+        Command::Begin(Region::of_all_keys(4)),
+        Command::Restoring { key: b"k".into(), is_restoring: true },
+    ];
+    let logs =
+        [directory_commands().map(Command::Directory).into(), region_log(), closing, Vec::new(), restoring];
     for (group, commands) in (0..).zip(logs) {
         let members = Payload::Membership(Membership::of_voters([(2001, "host:1".into())].into()));
         let payloads = std::iter::once(members).chain(commands.into_iter().map(Payload::Command));

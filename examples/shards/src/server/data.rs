@@ -1,10 +1,11 @@
 //! The state and background tasks that serve reads and writes.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use openconsensus::AsyncRuntime;
+use openconsensus_store_common::reserve::Reserve;
 
 use super::Server;
 use super::gc::Retention;
@@ -23,6 +24,7 @@ pub(super) struct DataPlane {
     pub(super) retention: Mutex<Retention>,
     /// Held for each GC command, so that one at a time competes with client writes for the database.
     pub(super) collecting: futures::lock::Mutex<()>,
+    pub(super) reserve: OnceLock<Arc<Reserve>>,
 }
 
 /// The receiving ends of the queues in [`DataPlane`].
@@ -41,6 +43,7 @@ impl DataPlane {
             orphans: orphans.0,
             retention: Mutex::new(Retention::new(goals.kept_for)),
             collecting: futures::lock::Mutex::default(),
+            reserve: OnceLock::new(),
         };
         (data, Queues { oracle_reads: reads.1, oracle_writes: writes.1, orphans: orphans.1 })
     }

@@ -8,7 +8,7 @@ use super::{Server, lock};
 use crate::Shard;
 use crate::command::Refused;
 use crate::limits::invalid;
-use crate::protocol::{Failure, Reply, Transport};
+use crate::protocol::{Failure, Invalid, Reply, Transport};
 use crate::replicas::Logs;
 use crate::store::{Replica, View};
 use crate::versions::{LATEST, Timestamp};
@@ -85,6 +85,9 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
         if at < replica.collected {
             return Err(invalid("the read timestamp is too old: its versions were garbage-collected"));
+        }
+        if view.is_restoring(&replica).map_err(store_failure)? {
+            return Err(Failure::Invalid(Invalid::Restoring));
         }
         if at != LATEST {
             lock(&self.inner.data.retention).hold(at, self.inner.runtime.now());

@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering;
 use futures::channel::mpsc::UnboundedSender;
 use openconsensus::{AsyncRuntime, BoxFuture, GroupId, Raft};
 
+use super::admission::Writer;
 use super::reads::store_failure;
 use super::{Server, write};
 use crate::Shard;
 use crate::command::{Answer, Command, Refused};
-use crate::limits::{check_pair, invalid};
+use crate::limits::{PAIR_BYTES_MAX, check_pair, invalid};
 use crate::protocol::{Failure, Invalid, Transport};
 use crate::replicas::Logs;
 use crate::transaction::{Refusal, Write};
@@ -48,12 +49,23 @@ impl Drop for Guard<'_> {
 /// Checks the kind and sizes of a command. Returns its greatest timestamp that must have been issued.
 fn validate(command: &Command) -> Result<Timestamp, String> {
     command.keys().try_for_each(|key| check_pair(key, None))?;
+    // A repeated key would have its lock, with the value, loaded each time.
+    if !command.keys().is_sorted_by(|left, right| left < right) {
+        return Err("the keys of a command must be sorted and distinct".into());
+    }
     if let Command::Write { writes, .. } | Command::Lock { writes, .. } = command {
         writes.iter().try_for_each(|write| check_pair(&write.key, write.value.as_deref()))?;
     }
     match command {
-        Command::Write { is_transaction: false, .. } | Command::Collect { .. } => Ok(0),
+        Command::Write { is_transaction: false, .. }
+        | Command::Collect { .. }
+        | Command::Restoring { .. } => Ok(0),
         Command::Write { after, .. } => Ok(*after),
+        Command::Lock { primary, writes, .. }
+            if PAIR_BYTES_MAX < primary.len().saturating_mul(writes.len()) =>
+        {
+            Err(format!("each lock copies the primary key, and the copies may have {PAIR_BYTES_MAX} bytes"))
+        }
         Command::Lock { start, primary, .. } => check_pair(primary, None).map(|()| *start),
         Command::GiveUp { start, .. } | Command::LookAt { start, .. } => Ok(*start),
         Command::Commit { start, commit, .. } if start < commit => Ok(*commit),
@@ -67,10 +79,16 @@ fn validate(command: &Command) -> Result<Timestamp, String> {
 }
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    pub(super) async fn change(&self, region: GroupId, command: Command) -> Result<Answer, Failure> {
+    pub(super) async fn change(
+        &self,
+        region: GroupId,
+        command: Command,
+        writer: Writer,
+    ) -> Result<Answer, Failure> {
         let timestamp = validate(&command).map_err(invalid)?;
         let raft = self.raft(region).await?;
         self.check_issued(timestamp).await?;
+        self.admit((region, &raft), &command, writer).await?;
         // A batch counts once: an import is not a hot spot that splitting would relieve.
         if let Some(key) = command.keys().next() {
             self.inner.load_tracker.record(region, key);

@@ -6,7 +6,7 @@ use std::path::Path;
 use openconsensus_redb::{OpenError, VerifiedDatabase};
 use redb::{Database, ReadableDatabase, TableError};
 
-use super::{FORMAT, FORMAT_NOW, SINGLE, Store, Threads, View};
+use super::{FORMAT, FORMAT_NOW, FORMAT_OLDEST, SINGLE, Store, Threads, View};
 use crate::versions::{decode, io_error};
 
 /// The default size of the page cache.
@@ -38,7 +38,7 @@ impl Checked {
     }
 }
 
-/// Fails with `Unsupported` unless the database is new, or has this program's format.
+/// Fails with `Unsupported` unless the database is new, or has a format that this program reads.
 fn check(database: &Database) -> io::Result<()> {
     let transaction = database.begin_read().map_err(io::Error::other)?;
     if transaction.list_tables().map_err(io_error)?.next().is_none() {
@@ -47,7 +47,7 @@ fn check(database: &Database) -> io::Result<()> {
     let row = transaction.open_table(SINGLE).map_err(table_error)?.get_owned(FORMAT).map_err(io_error)?;
     // Format 1 has no such row.
     let found: u64 = row.map_or(Ok(1), |row| decode(row.value()))?;
-    if found == FORMAT_NOW {
+    if (FORMAT_OLDEST..=FORMAT_NOW).contains(&found) {
         let view = View::new(transaction).map_err(table_error)?;
         view.identity()?;
         return view.decode_all();
@@ -57,8 +57,9 @@ fn check(database: &Database) -> io::Result<()> {
     } else {
         "export it with the version of shards that wrote it, and import that into a new cluster"
     };
-    let message =
-        format!("the database has format {found}, and this program reads format {FORMAT_NOW}: {remedy}");
+    let message = format!(
+        "the database has format {found}, and this program reads {FORMAT_OLDEST} to {FORMAT_NOW}: {remedy}"
+    );
     Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }
 

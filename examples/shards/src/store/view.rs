@@ -29,6 +29,7 @@ struct Opened {
     transaction: ReadTransaction,
     versions: Versions,
     locks: Locks,
+    marks: ReadOnlyTable<VersionTable, ()>,
     replicas: ReadOnlyTable<u64, &'static [u8]>,
 }
 
@@ -42,8 +43,9 @@ impl View {
     pub(super) fn new(transaction: ReadTransaction) -> Result<Self, redb::TableError> {
         let versions = transaction.open_table(VERSIONS)?;
         let locks = transaction.open_table(LOCKS)?;
+        let marks = transaction.open_table(MARKS)?;
         let replicas = transaction.open_table(REPLICAS)?;
-        Ok(Self { opened: Arc::new(Opened { transaction, versions, locks, replicas }) })
+        Ok(Self { opened: Arc::new(Opened { transaction, versions, locks, marks, replicas }) })
     }
 
     pub(crate) fn table<K: redb::Key + 'static, V: redb::Value + 'static>(
@@ -64,7 +66,6 @@ impl View {
         for row in self.opened.locks.iter().map_err(io_error)? {
             decode::<Lock>(row.map_err(io_error)?.1.value())?;
         }
-        self.table(MARKS)?;
         self.table(REMOVED)?;
         self.directory()?;
         self.hosts().map(drop)
@@ -73,6 +74,11 @@ impl View {
     pub(crate) fn replica(&self, group: GroupId) -> io::Result<Option<Replica>> {
         let replica = self.opened.replicas.get(group).map_err(io_error)?;
         replica.map(|replica| decode(replica.value())).transpose()
+    }
+
+    /// Whether a restore has begun in the replica's region, and not ended.
+    pub(crate) fn is_restoring(&self, replica: &Replica) -> io::Result<bool> {
+        Ok(self.opened.marks.get(replica.restoring_mark()).map_err(io_error)?.is_some())
     }
 
     /// All replicas, by group.

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use shards::client::Restore;
 use shards::grpc::Grpc;
 
 use crate::host::{Host, SHARDS};
@@ -47,6 +48,11 @@ async fn a_backup_restores_every_pair_and_a_bad_restore_writes_nothing() {
     target.put(&[0, 1], None).await.unwrap();
     assert!(run(&new, "restore whole").unwrap_err().contains("not empty"));
     assert_eq!(target.get(&[0, 1]).await, Ok(None));
+    drop(Restore::begin(target.clone()).await.unwrap());
+    for line in ["get a", "backup partial", "restore whole"] {
+        assert!(run(&new, line).unwrap_err().contains("a restore has not finished"), "{line}");
+    }
+    assert!(!dir.path().join("partial").exists());
     run(&new, "restore whole --overwrite").unwrap();
     assert_eq!(target.get(&[0, 1]).await, Ok(Some(vec![1])));
 

@@ -39,7 +39,7 @@ pub(crate) fn is_healthy(Overview { map, hosts, .. }: &Overview) -> bool {
         })
 }
 
-async fn reshape(world: &World, wish: Wish, regions: usize) {
+pub(crate) async fn reshape(world: &World, wish: Wish, regions: usize) {
     world.client().ask_directory(|| Request::Wish(wish.clone())).await.unwrap();
     until(world, "a split or merge", |now| now.map.directory.map().len() == regions).await;
 }

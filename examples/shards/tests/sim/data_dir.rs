@@ -205,7 +205,7 @@ async fn with_row<K: redb::Key + 'static>(
 async fn a_database_of_another_version_is_rejected_unchanged() {
     for (dir, cause) in [
         (with_row::<&str>("single", "format", &[1]).await, "export"),
-        (with_row::<&str>("single", "format", &[3]).await, "format 3"),
+        (with_row::<&str>("single", "format", &[4]).await, "format 4"),
         (with_row::<&str>("single", "hosts", &[0, 7]).await, "unknown fields"),
         (with_row::<u64>("replicas", 1, &[7]).await, "cannot be decoded"),
         (with_row::<(u64, &[u8])>("locks", (1, KEY), &[7]).await, "cannot be decoded"),

@@ -23,6 +23,10 @@ pub(crate) struct Host {
 impl Host {
     /// Runs `command` until the host serves or exits.
     pub(crate) fn spawn(command: &mut Command) -> Self {
+        // The tests run many hosts.
+        if !command.get_args().any(|arg| arg.to_string_lossy().starts_with("--disk-reserve-bytes")) {
+            command.arg("--disk-reserve-bytes=0");
+        }
         let log = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let mut process = Process::new(Path::new(SHARDS), log.to_path_buf());
         let ready = process.start_until_ready(command, TIMEOUT).unwrap();

@@ -195,9 +195,18 @@ fn invalid_requests_are_rejected_and_harm_no_other_client() {
             Command::GiveUp { start: future, keys: vec![k()] },
             Command::LookAt { start: future, primary: k() },
             Command::Close { bytes_max: u64::MAX },
+            Command::GiveUp { start, keys: vec![k(), k()] },
+            Command::Lock {
+                start,
+                primary: vec![1; KEY_BYTES_MAX],
+                writes: (0..1024_u16).flat_map(|n| writes(n.to_be_bytes().into(), 0)).collect(),
+            },
         ];
         let others = [
             Request::Get { region: 1, key: k(), at: future },
+            Request::Get { region: 1, key: vec![1; 4 << 20], at: start },
+            Request::Scan { region: 1, from: k(), to: vec![1; 4 << 20], at: start, limit: 1 },
+            Request::Locate(vec![1; 4 << 20]),
             Request::Scan { region: 1, from: k(), to: Vec::new(), at: future, limit: 1 },
             Request::Change { region: 0, command: Command::Directory(directory::Command::Times(1 << 60)) },
         ];

@@ -56,6 +56,7 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         admin = admin.type_attribute(format!(".openconsensus.admin.v1.{name}"), "#[non_exhaustive]");
     }
     let data = messages().bytes(".").extern_path(".openconsensus.admin.v1", "crate::proto");
+    let shards = builder().codec_path("crate::api::LimitedCodec");
     Ok(vec![
         compile("network-grpc/proto", "openconsensus/v1/raft.proto", "openconsensus.v1.rs", raft)?,
         compile("service/proto", "admin.proto", "openconsensus.admin.v1.rs", admin)?,
@@ -67,7 +68,7 @@ fn generate() -> Result<Files, Box<dyn Error>> {
         compile("examples/kv/proto", "kv.proto", "kv.v1.rs", kv)?,
         describe("examples/kv/proto", "kv.proto", "kv.v1.binpb")?,
         compile("examples/shards/proto", "shards.proto", "shards.v1.rs", builder().bytes("."))?,
-        compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", builder())?,
+        compile("examples/shards/proto", "api.proto", "shards.api.v1.rs", shards)?,
         describe("examples/shards/proto", "api.proto", "shards.api.v1.binpb")?,
     ])
 }
