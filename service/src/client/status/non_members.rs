@@ -47,16 +47,15 @@ impl ClusterStatus {
         self.non_members.iter().find(|node| node.row() == only.member)
     }
 
-    /// Notes those of the `asked` nodes that are no members. One in the place of a member has that member's remarks.
-    pub(super) fn add_non_members<'a>(&mut self, asked: impl Iterator<Item = &'a NodeStatus>) {
-        for status in asked {
+    /// Notes the `asked` nodes, unless one of them is a member or in the place of one.
+    pub(super) fn add_non_members(&mut self, asked: &[NodeStatus]) {
+        let is_outside = |status: &NodeStatus| {
             let is_listed =
                 |one: &MemberStatus| one.member.id == status.id || one.member.address == status.address;
-            let is_known = self.members.iter().any(is_listed)
-                || self.non_members.iter().any(|node| node.id == status.id);
-            if !is_known && (!is_member(status) || self.has_removed(status)) {
-                self.non_members.push(NonMember::of(status));
-            }
+            !self.members.iter().any(is_listed) && (!is_member(status) || self.has_removed(status))
+        };
+        if asked.iter().all(is_outside) {
+            self.non_members.extend(asked.iter().map(NonMember::of));
         }
     }
 
@@ -98,7 +97,7 @@ mod tests {
             let member =
                 MemberStatus::new(Member { id: 1, ..Member::default() }, Some(status(1, index, &[1])));
             let mut report = ClusterStatus::new(vec![member]);
-            report.add_non_members([status(2, own_index, &[1, 2])].iter());
+            report.add_non_members(&[status(2, own_index, &[1, 2])]);
             let said = Vec::from_iter(report.non_members.iter().map(NonMember::to_string));
             assert_eq!(
                 said,

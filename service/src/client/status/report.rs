@@ -14,7 +14,7 @@ pub struct ClusterStatus {
     pub leader: Option<u64>,
     /// The members, ordered by id. If no member was found, only the node that was asked.
     pub members: Vec<MemberStatus>,
-    /// The nodes that were asked, and are no members.
+    /// The nodes that were asked, if none of them is a member.
     pub(crate) non_members: Vec<NonMember>,
 }
 

@@ -38,7 +38,7 @@ pub async fn cluster_status(client: &Admin, timeout: Duration) -> Result<Cluster
     );
     let ((), mut report, endpoints) =
         tokio::try_join!(hasty.check_slow_endpoints(), report, endpoints.map(Ok))?;
-    report.add_non_members(endpoints.iter().flatten());
+    report.add_non_members(&Vec::from_iter(endpoints.into_iter().flatten()));
     Ok(report)
 }
 
