@@ -93,7 +93,8 @@ enum Command {
     Backup(BackupArgs),
     /// Check a backup without a store
     VerifyBackup { file: std::path::PathBuf },
-    /// Verify a backup, then write its pairs into a running, empty store, which serves no client until all are written
+    /// Verify a backup, then write its pairs into a running, empty store, which serves no client until all
+    /// are written
     Restore(RestoreArgs),
     /// List the hosts with their health, replica counts and data sizes
     Status(MapArgs),

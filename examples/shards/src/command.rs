@@ -109,8 +109,9 @@ pub enum Command {
     },
     /// Changes the directory. Other groups reject it.
     Directory(directory::Command),
-    /// Begins or ends a restore. In between, the region serves only that restore, and so do the regions that are split off it. A merged
-    /// region keeps the state of its left part, so send this to the regions in key order. The response is [`Region`](Answer::Region).
+    /// Begins or ends a restore. In between, the region serves only that restore, and so do the regions that
+    /// are split off it. A merged region keeps the state of its left part, so send this to the regions in key
+    /// order. The response is [`Region`](Answer::Region).
     Restoring {
         /// A key of the region.
         #[serde(with = "serde_bytes")]

@@ -19,7 +19,8 @@ pub(crate) const LOG: &str = "log";
 
 type Stores = Replicas<Arc<HostLog<Shard, PostcardCodec>>>;
 
-/// Opens the stores and the disk reserve of a host that is to serve. Creates them only in a directory that has nothing else.
+/// Opens the stores and the disk reserve of a host that is to serve. Creates them only in a directory that
+/// has nothing else.
 pub(crate) fn open(dir: &Path, host: u64, cache_mib: u32, reserve_bytes: u64) -> Result<(Stores, Reserve)> {
     cli_common::new_directory::check_complete(dir)?;
     if !dir.join(DATABASE).exists() {

@@ -38,7 +38,8 @@ pub fn check_pair(key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks a key that is only looked up. Earlier releases stored keys up to the size of a pair, and a scan continues one byte after its last key.
+/// Checks a key that is only looked up. Earlier releases stored keys up to the size of a pair, and a scan
+/// continues one byte after its last key.
 pub(crate) fn check_lookup(key: &[u8]) -> Result<(), Invalid> {
     if PAIR_BYTES_MAX + 1 < key.len() {
         let bytes = key.len();

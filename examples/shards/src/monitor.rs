@@ -25,7 +25,8 @@ const DISK_INTERVAL: Duration = Duration::from_millis(500);
 
 const ROUTES: &str = "the metrics are at /metrics, and the health check at /health\n";
 
-/// Keeps the host's report of its disk space current. While it rejects writes, its leaders hand over to replicas that have space.
+/// Keeps the host's report of its disk space current. While it rejects writes, its leaders hand over to
+/// replicas that have space.
 pub(crate) async fn watch_disk<L: Logs>(
     server: &Server<TokioRuntime, L, Grpc>,
     dir: &Path,

@@ -65,7 +65,8 @@ pub enum Request {
     Why(GroupId),
     /// An operator's request to the scheduler.
     Wish(Wish),
-    /// A [`Change`](Self::Change) by a restore, which a region accepts although it is [restoring](Command::Restoring).
+    /// A [`Change`](Self::Change) by a restore, which a region accepts although it is
+    /// [restoring](Command::Restoring).
     Restore {
         /// The region.
         region: GroupId,

@@ -102,8 +102,8 @@ pub struct ServeArgs {
     /// With less free disk space, the host gets no new replicas, and its replicas move to other hosts
     #[arg(long, default_value_t = 128, value_name = "MIB")]
     min_free_mib: u32,
-    /// Disk space to reserve, capped at a quarter of the disk. A nearly full host releases it for deletes, and rejects writes that
-    /// add data. 0 disables it
+    /// Disk space to reserve, capped at a quarter of the disk. A nearly full host releases it for deletes,
+    /// and rejects writes that add data. 0 disables it
     #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
     disk_reserve_bytes: u64,
     /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port

@@ -56,8 +56,9 @@ pub(crate) const FORMAT_NOW: u64 = 3;
 /// The oldest format that this program reads. Format 3 only adds to it.
 const FORMAT_OLDEST: u64 = 2;
 
-/// A region is restoring while its first key has a rollback mark with this timestamp, which no transaction has and GC never reaches.
-/// As a row, it travels in snapshots. On any other key, where a merge may leave it, it means nothing.
+/// A region is restoring while its first key has a rollback mark with this timestamp, which no transaction
+/// has and GC never reaches. As a row, it travels in snapshots. On any other key, where a merge may leave it,
+/// it means nothing.
 pub(crate) const RESTORING: Timestamp = Timestamp::MAX;
 
 /// A replica's metadata.

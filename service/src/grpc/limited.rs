@@ -1,4 +1,5 @@
-//! A protobuf codec that checks a request before decoding it: a list of tiny messages decodes to many times its size.
+//! A protobuf codec that checks a request before decoding it: a list of tiny messages decodes to many times
+//! its size.
 
 use std::any::TypeId;
 use std::marker::PhantomData;
@@ -19,7 +20,8 @@ pub trait Limit: 'static {
     fn check(encoded: &[u8]) -> Result<(), Status>;
 }
 
-/// A codec for generated code. It encodes `T` and decodes `U`, which it first checks if that is the request `L`.
+/// A codec for generated code. It encodes `T` and decodes `U`, which it first checks if that is the request
+/// `L`.
 #[derive(Debug)]
 pub struct LimitedCodec<T, U, L>(PhantomData<fn(T, L) -> U>);
 

@@ -85,7 +85,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// As [`for_each_part`](Self::for_each_part), but the error is that of one part. Sets `may_be_applied` if any part may have had an effect.
+    /// As [`for_each_part`](Self::for_each_part), but the error is that of one part. Sets `may_be_applied` if
+    /// any part may have had an effect.
     pub(super) async fn send_parts(
         &self,
         writes: Vec<Write>,

@@ -8,7 +8,8 @@ use crate::protocol::Transport;
 use crate::region::Key;
 use crate::versions::Value;
 
-/// A restore in progress. Until a restore [finishes](Self::finish), every region rejects the reads and writes of other clients.
+/// A restore in progress. Until a restore [finishes](Self::finish), every region rejects the reads and writes
+/// of other clients.
 #[derive(Debug)]
 pub struct Restore<R, T>(Client<R, T>);
 

@@ -1,7 +1,8 @@
 //! Decodes a request in bounded memory.
 //!
-//! A list of empty writes decodes to 24 times its size. So the *structure* of a request has a limit: all bytes but the contents of keys,
-//! values and strings. Each item of each list has at least one such byte. Logged commands are decoded without this limit.
+//! A list of empty writes decodes to 24 times its size. So the *structure* of a request has a limit: all
+//! bytes but the contents of keys, values and strings. Each item of each list has at least one such byte.
+//! Logged commands are decoded without this limit.
 
 use std::convert::Infallible;
 

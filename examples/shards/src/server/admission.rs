@@ -21,7 +21,8 @@ pub(super) enum Writer {
 }
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    /// Makes the host reject writes that add data while it uses this reserve. Only the first call has an effect.
+    /// Makes the host reject writes that add data while it uses this reserve. Only the first call has an
+    /// effect.
     pub fn set_reserve(&self, reserve: Arc<Reserve>) {
         self.inner.data.reserve.get_or_init(|| reserve);
     }

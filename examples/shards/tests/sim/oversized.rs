@@ -20,7 +20,8 @@ fn framed(data: &[u8]) -> Vec<u8> {
     [&[0][..], &u32::try_from(data.len()).unwrap().to_be_bytes(), data].concat()
 }
 
-/// Sends `earlier`, and then a message of `bytes` whose payload starts with `inner`. Returns the responses, still framed, and the status.
+/// Sends `earlier`, and then a message of `bytes` whose payload starts with `inner`. Returns the responses,
+/// still framed, and the status.
 async fn call(
     channel: &mut Channel,
     method: &str,
