@@ -10,7 +10,6 @@ use openconsensus_store_state::StoredConfig;
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::prelude::after_prelude;
 use super::recorded::AppliedBatch;
 use crate::application::{CommandOf, TypesOf};
 use crate::grpc::raw::{
@@ -79,9 +78,7 @@ impl<A: Application> DataService<A> {
             Some(session) => in_session(session, &numbers, commands).map_err(refused)?,
             None => commands.into(),
         };
-        let write = self.node.raft().write_many(commands);
-        let responses =
-            after_prelude::<A, _>(self.node.raft(), write).await.map_err(IntoFailure::into_failure)?;
+        let responses = self.node.raft().write_many(commands).await.map_err(IntoFailure::into_failure)?;
         Ok(WriteResponse {
             failure: None,
             responses: responses.iter().map(|response| Payload::of(response, encoding)).collect(),
@@ -92,6 +89,9 @@ impl<A: Application> DataService<A> {
     async fn query(&self, request: QueryRequest) -> Result<QueryResponse, Failure> {
         let encoding = encoding(request.encoding)?;
         let freshness = request.freshness.map_or(Freshness::Latest, Freshness::from);
+        if let Freshness::Entry(index) = freshness {
+            self.node.admin().check_position(index, &request.cluster_id)?;
+        }
         let now = self.node.await_state(freshness).await.map_err(IntoFailure::into_failure)?;
         let (reader, running) = (self.node.reader().clone(), self.node.begin_query().await);
         let evaluate = move || {
@@ -113,7 +113,12 @@ impl<A: Application> DataService<A> {
 
     async fn subscribe(&self, request: SubscribeRequest) -> Response<Responses> {
         let (raft, history) = (self.node.raft(), &self.node.reader().history);
-        let start = async { Ok((encoding(request.encoding)?, history.start(raft, request.after).await?)) };
+        let start = async {
+            if let Some(after) = request.after {
+                self.node.admin().check_position(after, &request.cluster_id)?;
+            }
+            Ok((encoding(request.encoding)?, history.start(raft, request.after).await?))
+        };
         let start: Result<_, Failure> = start.await;
         let failure = match &start {
             Ok((_, after)) => after.is_err().then(|| refused("gap")),
