@@ -9,7 +9,7 @@ readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_tar
 
 # The size of each randomized run; tests/internal/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 SURVIVOR_SEEDS=250 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 PROPERTY_SEEDS=300 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 SURVIVOR_SEEDS=250 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
@@ -436,6 +436,7 @@ simulate() {
   SEEDS=$DIFFERENTIAL_SEEDS step cargo test --workspace --test driver differential -- --nocapture
   SEEDS=$USEFUL_WORK_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver random_plans -- --ignored --nocapture
   SEEDS=$SURVIVOR_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver survivors -- --ignored --nocapture
+  SEEDS=$PROPERTY_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver -- histories_that_reach any_clocks a_verdict_is_found
   SEEDS=$IMPORT_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver imports::
   SEEDS=$CALL_SEEDS step cargo test --workspace --test conformance delays::drawn
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.

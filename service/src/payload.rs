@@ -39,14 +39,12 @@ impl Payload {
     /// Decodes a command or query. It fails if the type would drop a field.
     pub(crate) fn parse<T: Serialize + DeserializeOwned>(&self, encoding: Encoding) -> Result<T, String> {
         let bytes = self.bytes()?;
-        let parsed = catch_panic(|| match encoding {
+        catch_panic(|| match encoding {
             Encoding::Json => json::decode(bytes),
             Encoding::MessagePack => {
                 request_options().decode_exact(bytes, &self.supplement).map_err(|error| error.0)
             }
-        });
-        // The codec's advice is for the author of the type, not for a caller.
-        parsed.map_err(|text| text.split("; a renamed field needs").next().unwrap_or_default().to_owned())
+        })
     }
 
     /// Checks JSON before it is sent. Beyond the default command limit, it checks only the syntax: the node knows its own limit.

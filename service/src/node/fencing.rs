@@ -23,10 +23,9 @@ use super::plan::{Origin, Plan};
 use crate::address::{for_clients, parse_reachable};
 use crate::client::{Connections, describe};
 use crate::process::atomic_file::AtomicFile;
+pub(crate) use crate::process::data_dir::FENCE_TARGETS as TARGETS;
 use crate::process::outcome::{Failure, Result};
 
-/// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for each ancestor.
-pub(crate) const TARGETS: &str = "fence-targets";
 /// The address in a line that only names an ancestor. It never resolves (RFC 2606).
 pub(crate) const NO_ADDRESS: &str = "restored.invalid:1";
 /// In a fenced node's data directory: the successor's cluster id.

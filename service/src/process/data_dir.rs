@@ -7,6 +7,11 @@ use super::atomic_file::is_temporary;
 use super::new_directory::LOST_AND_FOUND;
 use super::outcome::{Failure, Result};
 
+/// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for each ancestor.
+pub(crate) const FENCE_TARGETS: &str = "fence-targets";
+/// In those directories too, unless the node may replace a cluster that still serves.
+pub(crate) const FENCE_CHECK: &str = "fence-check";
+
 /// Checks a directory without a store before a server creates one there. `own` names what an interrupted first start can leave.
 ///
 /// # Errors

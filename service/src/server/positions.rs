@@ -8,7 +8,7 @@ use openconsensus_network_grpc::cluster::{format_id, parse_id};
 use super::AdminService;
 use super::failures::{not_ready, refused};
 use crate::NodeTypes;
-use crate::node::fencing::{TARGETS, check_file};
+use crate::process::data_dir::{FENCE_CHECK, FENCE_TARGETS};
 use crate::proto::Failure;
 
 impl<C: NodeTypes> AdminService<C> {
@@ -52,5 +52,5 @@ impl<C: NodeTypes> AdminService<C> {
 
 /// The membership names no ancestors after a restore without fencing, or if it is stored in an earlier format.
 fn records_a_restore(data_dir: &Path) -> bool {
-    [TARGETS, check_file::NAME].iter().any(|name| data_dir.join(name).exists())
+    [FENCE_TARGETS, FENCE_CHECK].iter().any(|name| data_dir.join(name).exists())
 }

@@ -240,7 +240,7 @@ fn log_report(dir: &Path, report: &OpenReport) {
     if let Some(TornTail { file, offset }) = &report.torn {
         tracing::warn!(
             name: "wal.torn", file = %file.display(), offset,
-            "a torn, unacknowledged write was dropped from the end of the log"
+            "a torn write was dropped from the end of the log"
         );
     }
     let OpenReport {

@@ -116,7 +116,7 @@ fn log_survives_kill_and_torn_tail_is_reported_and_truncated() {
     assert_eq!(json["torn_tail"]["offset"].as_u64(), Some(*offset));
     assert_eq!(json["sound"], true);
     cluster.nodes[0].start(&[]);
-    assert!(cluster.nodes[0].log().contains("a torn, unacknowledged write"), "{}", cluster.nodes[0].log());
+    assert!(cluster.nodes[0].log().contains("a torn write"), "{}", cluster.nodes[0].log());
 }
 
 #[test]

@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{NO_ADDRESS, Targets};
+pub(crate) use crate::process::data_dir::FENCE_CHECK as NAME;
 use crate::process::outcome::{Failure, Result};
 
-pub(crate) const NAME: &str = "fence-check";
 const VERSION: u32 = 1;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
