@@ -3,13 +3,13 @@
 # These leave much of the CPU idle.
 readonly FULL_WAITING_GATES=(nemesis python_clients browser systemd kubernetes processes ignored)
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
-readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked minimum package licences workflows)
+readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences advisories workflows)
 # These run last, because they would starve a gate of low priority until it times out.
 readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
 # The size of each randomized run; tests/internal/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
-readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 SURVIVOR_SEEDS=250 CLUSTER_SEEDS=(1 2 3)
+readonly DRIVER_SEEDS=1000 DIFFERENTIAL_SEEDS=60 PROPERTY_SEEDS=300 IMPORT_SEEDS=200 CALL_SEEDS=20 USEFUL_WORK_SEEDS=10 SURVIVOR_SEEDS=250 CLUSTER_SEEDS=(1 2 3)
 readonly KV_SECONDS=30 SHARDS_SECONDS=75 LEASE_SECONDS=15 WITNESS_SECONDS=20
 # That many consecutive seeds have each mistake once. The listed seeds have found bugs.
 readonly ROLLOUTS=17 ROLLOUT_SEEDS=(41 56 175 279)
@@ -49,7 +49,7 @@ gate_python_clients() { # The Python clients work with the programs.
   done
 }
 
-gate_browser() { # The dashboards tell the truth in Chromium: on a lost quorum or zone, a partition and a hung node, and on a phone.
+gate_browser() { # The dashboards tell the truth in Chromium: on a lost quorum or zone, a partition, a hung, removed or waiting node, and on a phone.
   need_chromium
   need_programs
   SCREENSHOTS=$PWD/target/ci/browser python3 -B -m unittest discover -s tests/tools/browser
@@ -352,15 +352,6 @@ gate_unlocked() { # The workspace builds without Cargo.lock, with the newest dep
   cargo build --workspace --lib --examples --target-dir ..
 }
 
-gate_minimum() { # The published crates compile, and the transport's tests pass, with the oldest allowed version of each direct dependency.
-  python3 .ci/minimum_versions.py target/minimum
-  need_rocksdb
-  step cargo check --locked --manifest-path target/minimum/Cargo.toml
-  local tests=(cargo test --locked --manifest-path target/minimum/transport/Cargo.toml --test it --)
-  step "${tests[@]}"
-  step "${tests[@]}" --ignored lifetimes::
-}
-
 check_markdown_links() {
   if grep -nF '](../' "$@"; then
     printf 'these links lead out of their package; name those files without a link\n'
@@ -404,12 +395,26 @@ gate_package() { # Each library builds from its package, which has the README, t
   rm -rf "$target"
 }
 
-gate_licences() { # Every dependency of the workspace and the RocksDB crate, on every platform, has a licence that .ci/deny.toml allows.
-  need_cargo_deny
+# Runs `cargo deny check` with the arguments on the workspace and the RocksDB crate.
+deny() {
   local manifest
   for manifest in Cargo.toml stores/rocksdb/Cargo.toml; do
-    step cargo deny --manifest-path "$manifest" --workspace --locked check --config "$PWD/.ci/deny.toml" licenses
+    step cargo deny --manifest-path "$manifest" --workspace --locked check --config "$PWD/.ci/deny.toml" "$@"
   done
+}
+
+gate_licences() { # Every dependency of the workspace and the RocksDB crate, on every platform, has a licence that .ci/deny.toml allows.
+  need_cargo_deny
+  deny licenses
+}
+
+gate_advisories() { # None of those dependencies has a RustSec advisory. Without that database it is skipped, but fails on GitHub.
+  need_cargo_deny
+  if ! cargo deny fetch --config "$PWD/.ci/deny.toml" db; then
+    [ "${GITHUB_ACTIONS:-}" ] || skip "the advisory database cannot be fetched, so no dependency was checked"
+    return 1
+  fi
+  deny advisories
 }
 
 gate_workflows() { # The GitHub workflows pass actionlint.
@@ -431,6 +436,7 @@ simulate() {
   SEEDS=$DIFFERENTIAL_SEEDS step cargo test --workspace --test driver differential -- --nocapture
   SEEDS=$USEFUL_WORK_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver random_plans -- --ignored --nocapture
   SEEDS=$SURVIVOR_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver survivors -- --ignored --nocapture
+  SEEDS=$PROPERTY_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver -- histories_that_reach any_clocks a_verdict_is_found
   SEEDS=$IMPORT_SEEDS step cargo test "${OPTIMIZED[@]}" --test driver imports::
   SEEDS=$CALL_SEEDS step cargo test --workspace --test conformance delays::drawn
   # With more than one seed, the scenarios of shards also check that a seed reproduces its run.

@@ -85,6 +85,8 @@ pub(crate) fn open<D: Disk>(
     accept(found.as_ref())?;
     found.as_ref().map_or(Ok(()), |scan| sync_existing(&*disk, scan))?;
     remove_leftovers(&*disk)?;
+    let used_bytes = found.iter().flat_map(|scan| &scan.segments).map(|segment| segment.bytes).sum();
+    let options = &options.for_space(disk.free_bytes().map(|free| free.saturating_add(used_bytes)));
     let is_new = found.is_none();
     let scan = match found {
         Some(scan) => scan,
@@ -238,7 +240,7 @@ fn log_report(dir: &Path, report: &OpenReport) {
     if let Some(TornTail { file, offset }) = &report.torn {
         tracing::warn!(
             name: "wal.torn", file = %file.display(), offset,
-            "a torn, unacknowledged write was dropped from the end of the log"
+            "a torn write was dropped from the end of the log"
         );
     }
     let OpenReport {

@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{NO_ADDRESS, Targets};
+pub(crate) use crate::process::data_dir::FENCE_CHECK as NAME;
 use crate::process::outcome::{Failure, Result};
 
-pub(crate) const NAME: &str = "fence-check";
 const VERSION: u32 = 1;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub(crate) struct CheckFile {
     /// The id of the new cluster.
     pub(crate) cluster_id: String,
     /// The addresses of the old cluster's members, which this node asks whether it has taken the address of one.
-    /// A node that has joined has only [`NO_ADDRESS`] here, which every release skips.
+    /// A node that has joined has only [`NO_ADDRESS`] here.
     pub(crate) former_members: Vec<String>,
     pub(crate) last_check: Check,
 }
