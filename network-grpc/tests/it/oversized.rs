@@ -1,5 +1,7 @@
 //! A message that is too large ends its call, whatever its payload looks like.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use openconsensus_network_grpc::GrpcConfig;
@@ -47,7 +49,7 @@ async fn payload_of_an_oversized_chunk_does_not_end_a_snapshot() {
     let kinds = vec![snapshot_start(1), Kind::Chunk(Bytes::from_static(b"data")), oversized, end()];
     let status = run_snapshot_call(&node, kinds).await;
     assert!(status.message().contains("interrupted after 4 bytes"), "{status}");
-    assert!(matches!(node.recorder.received().snapshots[..], [Err(_)]));
+    assert_matches!(node.recorder.received().snapshots[..], [Err(_)]);
 }
 
 /// Responds on each call with heartbeat 1, an oversized response that holds heartbeat 2, and heartbeat 3.

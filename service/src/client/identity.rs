@@ -92,7 +92,7 @@ impl Connection {
     /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's cluster.
     pub(crate) fn cluster_of(&self, index: Option<Index>) -> String {
         let is_own = index.is_some_and(|index| self.identity.first_index.load(Ordering::Relaxed) <= index);
-        self.cluster_id().filter(|_| is_own).map(format_id).unwrap_or_default()
+        self.cluster_id().filter(|_| is_own).map_or_default(format_id)
     }
 
     /// Checks that the endpoints belong to one cluster. Calls to a single node skip this check.

@@ -4,7 +4,6 @@ pub(crate) mod check_file;
 pub(crate) mod history_file;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,7 +76,7 @@ pub(super) fn run(
     discovery: Arc<Discovery>,
     address: &str,
     plan: &Plan,
-) -> impl Future<Output = Infallible> + use<> {
+) -> impl Future<Output = !> + use<> {
     let expected =
         Some(plan.peers()).filter(|peers| peers.iter().any(|peer| peer == address)).unwrap_or_default();
     let fencer = Fencer {
@@ -92,7 +91,7 @@ pub(super) fn run(
         let mut all = Targets { path: targets.path.clone(), nodes: targets.nodes.clone() };
         let mut sources = BTreeSet::new();
         let inherit = async {
-            let known = HistoryFile::load(&dir).map(|history| history.sources).unwrap_or_default();
+            let known = HistoryFile::load(&dir).map_or_default(|history| history.sources);
             for report in if inherits { discovery.member_reports().await } else { Vec::new() } {
                 sources.extend(report.sources.into_iter().filter(|id| !known.contains(id)));
                 let ancestors = report.ancestors.into_iter();
@@ -107,7 +106,7 @@ pub(super) fn run(
             never = fencer.fence(&targets) => match never {},
             () = inherit => {}
         }
-        let check = CheckFile::joined(fencer.guard.id().map(format_id).unwrap_or_default(), addresses);
+        let check = CheckFile::joined(fencer.guard.id().map_or_default(format_id), addresses);
         if let Err(error) = save_inherited(&dir, &check, sources, &all) {
             tracing::error!("cannot write to {}, so this node fences nothing new: {error}", dir.display());
         }
@@ -158,7 +157,7 @@ struct Fencer {
 }
 
 impl Fencer {
-    async fn fence(&self, Targets { path, nodes }: &Targets) -> Infallible {
+    async fn fence(&self, Targets { path, nodes }: &Targets) -> ! {
         if !nodes.is_empty() {
             tracing::info!("fencing the clusters in {}, in case their nodes return", path.display());
         }

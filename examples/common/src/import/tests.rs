@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
 use std::sync::{Arc, Mutex};
+use std::{assert_matches, fs};
 
 use clap::{Args, FromArgMatches};
 use fastrand::Rng;
@@ -96,7 +96,7 @@ fn input_that_would_be_misread_is_rejected_with_its_cause() {
     ];
     for (input, reading, cause) in cases {
         let events = read(input, reading);
-        assert!(matches!(&events[..], [only] if only.contains(cause)), "{input:?}: {events:?}");
+        assert_matches!(&events[..], [only] if only.contains(cause), "{input:?}: {events:?}");
     }
 }
 
@@ -126,7 +126,7 @@ fn ambiguous_line_is_an_error_that_names_the_flag_which_decides_it() {
     ];
     for (input, flags, pairs) in cases {
         let (events, flag) = (read(input, TSV), flags.split(' ').next().unwrap());
-        assert!(matches!(&events[..], [only] if only.contains(flag)), "{input:?}: {events:?}");
+        assert_matches!(&events[..], [only] if only.contains(flag), "{input:?}: {events:?}");
         assert!(first_ambiguous_line(input, TSV).is_some(), "{input:?}");
         assert_eq!(read(input, with(flags)), [pairs]);
     }
@@ -147,7 +147,7 @@ fn raw_keeps_backslashes_and_tabs() {
 #[test]
 fn the_mark_of_an_export_decides_only_its_own_line() {
     let input = &b"a\t1\\t2\t#escaped\nb\tCORP\\tom\n"[..];
-    assert!(matches!(first_ambiguous_line(input, TSV), Some((2, _))));
+    assert_matches!(first_ambiguous_line(input, TSV), Some((2, _)));
     assert_eq!(read(input, RAW), ["a=1\t2 b=CORP\\tom"]);
 }
 
@@ -201,7 +201,7 @@ fn late_ambiguous_line_of_a_file_or_a_pipe_imports_nothing() {
     for source in [Source::File(file), Source::Pipe(Box::new(io::Cursor::new(text)))] {
         let (sender, mut events) = mpsc::channel(20_000);
         check_and_read(source, TSV, Progress::hidden(), &sender);
-        assert!(matches!(events.try_recv(), Ok(Event::Failed { line: 20_001, .. })));
+        assert_matches!(events.try_recv(), Ok(Event::Failed { line: 20_001, .. }));
         assert!(events.try_recv().is_err());
     }
 }
@@ -211,10 +211,7 @@ fn ambiguous_line_beyond_the_inspected_start_of_a_pipe_is_an_error() {
     for late in [&b"b\t\"quoted\"\n"[..], b"b\tC:\\temp\n", b"b\tone\\ntwo\r\n", b"b\t\xff\n"] {
         // This is what reads the rest of a pipe.
         let events = read(b"a\t1\n".chain(late).chain(&b"c\t3\n"[..]), TSV);
-        assert!(
-            matches!(&events[..], [first, error] if first == "a=1" && error.starts_with("malformed 2: ")),
-            "{events:?}"
-        );
+        assert_matches!(&events[..], [first, error] if first == "a=1" && error.starts_with("malformed 2: "));
     }
 }
 
@@ -343,7 +340,7 @@ fn any_pair_can_be_the_first_of_an_export_and_no_flag_changes_it() {
         Format::Tsv.write_pair(&mut line, &pair.0, &pair.1, true).unwrap();
         for reading in readings {
             let mut read = pairs::Pairs::new(&line[..], Reading { keys: Keys::Bytes, ..reading }).unwrap();
-            assert!(matches!(read.next(), Some((1, Ok(found))) if found == pair), "{line:?}");
+            assert_matches!(read.next(), Some((1, Ok(found))) if found == pair, "{line:?}");
         }
     }
 }
@@ -363,9 +360,7 @@ fn export_replaces_content_only_if_told_to() {
     let slower = Export::create(&plain).unwrap();
     export(&plain, "1").unwrap();
     for refused in [export(&plain, "2"), slower.finish()] {
-        assert!(
-            matches!(refused, Err(Failure { exit: Exit::Refused, text }) if text.contains("--overwrite"))
-        );
+        assert_matches!(refused, Err(Failure { exit: Exit::Refused, text }) if text.contains("--overwrite"));
         assert_eq!(fs::read_to_string(&file).unwrap(), "a\t1\n");
     }
     export(&overwrite, "3").unwrap();

@@ -77,7 +77,7 @@ fn removed_node_says_so_first_and_does_not_speak_for_the_cluster() {
     assert!(!data["attention"].to_string().contains("leader"), "{data}");
     until("the status of the members", || {
         let status = removed.kv(&["status"]);
-        (status.code == Some(0) && status.out.starts_with(&notice)).then_some(()).ok_or(status.out)
+        (status.code == Some(0) && status.out.starts_with(&notice)).ok_or(status.out)
     });
 }
 

@@ -150,7 +150,7 @@ fn a_stalled_follower_accepts_no_entries_beyond_log_hold_bytes() {
     until("the pause", || {
         cluster.kv(&["put", "k", &value]).ok();
         let log = learner.log();
-        if log.contains("event=raft.log.paused") { Ok(()) } else { Err(log) }
+        log.contains("event=raft.log.paused").ok_or(log)
     });
 }
 
@@ -180,7 +180,7 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     assert_is_reported(leader, &mut apply_lags, HealthFault::ApplyStalled);
     until("the leader's view", || {
         let out = leader.kv(&["status"]).out;
-        out.contains("node 3 has recently responded to the leader, but not to").then_some(()).ok_or(out)
+        out.contains("node 3 has recently responded to the leader, but not to").ok_or(out)
     });
     set_stall_timeout(600_000);
     disk.resume("state");
@@ -190,9 +190,7 @@ fn status_dashboard_and_alerts_name_each_fault_of_a_follower() {
     disk.stall("log");
     let stalled = Instant::now();
     leader.kv(&["put", "k", "v"]).ok();
-    until("lag", || {
-        (of_peer("fault", r#",fault="log_lagging""#) == 1.0).then_some(()).ok_or_else(String::new)
-    });
+    until("lag", || (of_peer("fault", r#",fault="log_lagging""#) == 1.0).ok_or_else(String::new));
     let out = leader.kv(&["status"]).out;
     assert!(!out.contains("log_lagging") || Duration::from_secs(5) <= stalled.elapsed(), "{out}");
     assert_is_reported(leader, &mut log_lags, HealthFault::LogLagging);
@@ -225,7 +223,7 @@ fn leader_whose_fsyncs_take_a_second_is_replaced() {
         cluster.kv(&["put", "k", "v"]).ok();
         let log = cluster.nodes[2].log();
         let is_transfer = |line: &str| line.contains("event=raft.hand_over") && line.contains("disk_slow");
-        if log.lines().any(is_transfer) { Ok(()) } else { Err(log) }
+        log.lines().any(is_transfer).ok_or(log)
     });
     assert!(Duration::from_secs(30) <= slowed.elapsed(), "it left after {:?}", slowed.elapsed());
     until_dashboard(dashboard_address(&cluster.nodes[0]), "another leader", |data| {
@@ -261,13 +259,11 @@ fn stalled_node_exits_on_shutdown_timeout_or_second_sigterm() {
         // On a busy machine the fault can also appear before that.
         until("a blocked write", || {
             write_until(&node, 1, HealthFault::ApplyStalled);
-            disk.is_blocking("state").then_some(()).ok_or_else(String::new)
+            disk.is_blocking("state").ok_or_else(String::new)
         });
         if signals == 2 {
             node.send_sigterm();
-            until("the shutdown", || {
-                node.log().contains("SIGTERM: stopping").then_some(()).ok_or_else(String::new)
-            });
+            until("the shutdown", || node.log().contains("SIGTERM: stopping").ok_or_else(String::new));
         }
         assert_eq!(node.terminate().code(), Some(code));
         assert!(node.log().contains(message), "{}", node.log());

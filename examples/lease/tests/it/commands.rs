@@ -50,7 +50,7 @@ fn a_request_takes_one_entry() {
     // The leader's timer may write in between.
     eventually_blocking("two grants in consecutive entries", || {
         let [first, second] = ["a", "b"].map(|name| token(&nodes.cli.grant(name)).1);
-        (second == first + 1).then_some(()).ok_or("another entry is between them")
+        (second == first + 1).ok_or("another entry is between them")
     });
 }
 

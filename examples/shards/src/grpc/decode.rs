@@ -4,8 +4,6 @@
 //! bytes but the contents of keys, values and strings. Each item of each list has at least one such byte.
 //! Logged commands are decoded without this limit.
 
-use std::convert::Infallible;
-
 use openconsensus::unstable::explain_postcard;
 use postcard::de_flavors::{Flavor, Slice};
 use postcard::{Deserializer, UnexpectedEnd};
@@ -50,7 +48,7 @@ struct Metered<'a> {
 impl<'a> Flavor<'a> for Metered<'a> {
     type Remainder = &'a [u8];
     type PopError = UnexpectedEnd;
-    type FinalizeError = Infallible;
+    type FinalizeError = !;
 
     fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
         *self.allowed = self.allowed.and_then(|bytes| bytes.checked_sub(1));
@@ -68,7 +66,7 @@ impl<'a> Flavor<'a> for Metered<'a> {
         self.input.try_take_n(count)
     }
 
-    fn finalize(self) -> Result<&'a [u8], Infallible> {
+    fn finalize(self) -> Result<&'a [u8], !> {
         self.input.finalize()
     }
 }

@@ -1,5 +1,6 @@
 //! Hosts whose disks are nearly full.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use openconsensus_store_common::reserve::Reserve;
@@ -32,7 +33,7 @@ fn a_nearly_full_leader_rejects_puts_but_reads_and_deletes() {
             transaction.commit_and_unlock().await.map(drop)
         };
         for result in [client.put(b"y", Some(vec![2])).await, commit(Some(vec![2])).await] {
-            assert!(matches!(result, Err(Error::Invalid(Invalid::DiskFull(_)))), "{result:?}");
+            assert_matches!(result, Err(Error::Invalid(Invalid::DiskFull(_))));
         }
         assert_eq!(
             client.scan(b"", b"", 9).await.unwrap(),

@@ -75,7 +75,7 @@ impl ClusterStatus {
             && let Some(status) = &only.status
         {
             let reason = status.fatal.as_ref().or(status.conditions.last());
-            let reason = reason.map(|reason| format!("; {reason}")).unwrap_or_default();
+            let reason = reason.map_or_default(|reason| format!("; {reason}"));
             return Writes::No(format!("node {} does not lead{reason}", status.id));
         }
         let is_silent =
@@ -142,6 +142,8 @@ fn obstacle_at(leader: &MemberStatus) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::report::Cause;
     use super::*;
     use crate::proto::{Condition, Losses, Member, NodeStatus, PeerError, PeerStatus};
@@ -174,15 +176,15 @@ mod tests {
     fn writes_need_a_leader_a_quorum_the_zones_and_space() {
         assert_eq!(cluster(1, &[3]).writes(), Writes::Yes);
         assert_eq!(cluster(2, &[2]).writes(), Writes::Yes);
-        assert!(matches!(cluster(2, &[3]).writes(), Writes::No(why) if why.contains("zone b")));
-        assert!(matches!(cluster(1, &[2, 3]).writes(), Writes::NotHere(why) if why.contains("1 of 3")));
-        assert!(matches!(cluster(1, &[1]).writes(), Writes::Unknown(why) if why.contains("node 1")));
+        assert_matches!(cluster(2, &[3]).writes(), Writes::No(why) if why.contains("zone b"));
+        assert_matches!(cluster(1, &[2, 3]).writes(), Writes::NotHere(why) if why.contains("1 of 3"));
+        assert_matches!(cluster(1, &[1]).writes(), Writes::Unknown(why) if why.contains("node 1"));
         let mut full = cluster(1, &[]);
         full.members[0]
             .details
             .conditions
             .push(Condition { kind: Kind::DiskFull.into(), text: String::new() });
-        assert!(matches!(full.writes(), Writes::No(why) if why.contains("full disk")));
+        assert_matches!(full.writes(), Writes::No(why) if why.contains("full disk"));
     }
 
     #[test]
@@ -194,8 +196,8 @@ mod tests {
         };
         assert_eq!(with_hung(1, &[3]), Writes::Yes);
         assert_eq!(with_hung(2, &[2]), Writes::Yes);
-        assert!(matches!(with_hung(2, &[3]), Writes::Unknown(why) if why.ends_with("from node 3")));
-        assert!(matches!(with_hung(1, &[2, 3]), Writes::Unknown(why) if why.ends_with("node 2 and node 3")));
+        assert_matches!(with_hung(2, &[3]), Writes::Unknown(why) if why.ends_with("from node 3"));
+        assert_matches!(with_hung(1, &[2, 3]), Writes::Unknown(why) if why.ends_with("node 2 and node 3"));
     }
 
     #[test]
@@ -205,7 +207,7 @@ mod tests {
         let zones = &mut report.members[0].details.losses.as_mut().unwrap().zones.as_mut().unwrap().zones;
         zones[0].members = vec![1];
         zones.push(Zone { name: "w".into(), members: vec![2], ..Zone::default() });
-        assert!(matches!(report.writes(), Writes::No(why) if why.ends_with("in zone b can store it")));
+        assert_matches!(report.writes(), Writes::No(why) if why.ends_with("in zone b can store it"));
     }
 
     #[test]

@@ -284,7 +284,7 @@ async fn restored_cluster_refuses_an_index_that_may_be_of_its_predecessor() {
     let error = other.subscribe(index).await.unwrap_err();
     assert!(error.to_string().contains("may be from its predecessor"), "{error}");
     let read = other.query_with(&query, Freshness::Entry(index)).await;
-    assert!(matches!(&read, Err(ClientError::Refused(text)) if text.contains("predecessor")), "{read:?}");
+    assert_matches!(&read, Err(ClientError::Refused(text)) if text.contains("predecessor"));
 
     // The node itself refuses, so a plain gRPC client is safe too.
     let old_id = format_id(before.cluster_id().unwrap());

@@ -37,7 +37,7 @@ async fn check(addresses: [String; 2], mut serve: impl AsyncFnMut(u64, usize, St
     let new = serve(7, 1, (log, MemStateMachine::persistent(&disk))).await;
     eventually("a node to be fenced", || {
         let is_fenced = |raft: &Raft<Kv>| matches!(raft.metrics().latest().fatal, Some(Fatal::Fenced(_)));
-        (is_fenced(&old) != is_fenced(&new)).then_some(()).ok_or("both serve")
+        (is_fenced(&old) != is_fenced(&new)).ok_or("both serve")
     })
     .await;
 }

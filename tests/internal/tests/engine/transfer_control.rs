@@ -1,5 +1,7 @@
 //! A leadership transfer in progress: cancelling or redirecting it, and the writes that followers forward meanwhile.
 
+use std::assert_matches;
+
 use openconsensus::engine::{Input, Reply, RequestId};
 use openconsensus::{Config, MembershipChange, TransferError};
 use openconsensus_internal_tests::engines::{
@@ -41,7 +43,7 @@ fn cancelled_transfer_resumes_writes_but_not_the_lease() {
     let cancel = cluster.transfer(1, Some(1));
     cluster.settle();
     assert!(is_aborted(&cluster, first));
-    assert!(matches!(cluster.reply(cancel), Some(Reply::Transferred { leader: 1 })));
+    assert_matches!(cluster.reply(cancel), Some(Reply::Transferred { leader: 1 }));
     assert!(!(1..=3).any(|id| holds_writes(&cluster, id)));
     let write = cluster.write(2, 7);
     cluster.run(2 * TIMEOUT);
@@ -58,7 +60,7 @@ fn transfer_is_redirected_after_timeout_now() {
     let second = cluster.transfer(1, Some(2));
     cluster.settle();
     assert!(is_aborted(&cluster, first));
-    assert!(matches!(cluster.reply(second), Some(Reply::Transferred { leader: 2 })));
+    assert_matches!(cluster.reply(second), Some(Reply::Transferred { leader: 2 }));
     assert!(!(1..=3).any(|id| holds_writes(&cluster, id)));
 }
 
@@ -70,7 +72,7 @@ fn removing_the_target_aborts_the_transfer() {
     let removal = cluster.change(1, MembershipChange::Remove([3].into()));
     cluster.settle();
     assert!(is_aborted(&cluster, first));
-    assert!(matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. })));
+    assert_matches!(cluster.reply(removal), Some(Reply::MembershipChanged { .. }));
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn rejected_write_is_redirected_neither_to_an_unreachable_target_nor_to_the_same
     let (mut cluster, _, _) = after_timeout_now();
     cluster.step(1, Input::Unreachable { peer: 3 });
     let write = cluster.write(1, 7);
-    assert!(matches!(cluster.reply(write), Some(Reply::NotLeader { leader: None })));
+    assert_matches!(cluster.reply(write), Some(Reply::NotLeader { leader: None }));
 }
 
 #[test]

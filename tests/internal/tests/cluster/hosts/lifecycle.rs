@@ -59,7 +59,7 @@ async fn node_of_an_aborted_creation_takes_no_rows_of_another() {
     let members = |ids: [u64; 2]| ids.map(|id| (id, id.to_string())).into();
     hosts.hosts[&2].open_with_data(GROUP, 2, b"red").await.unwrap();
     let opened = hosts.hosts[&2].open_with_data(GROUP, 2, b"blue").await;
-    assert!(matches!(opened, Err(OpenError::OtherData { id: 2 })));
+    assert_matches!(opened, Err(OpenError::OtherData { id: 2 }));
     let blue = hosts.hosts[&1].open_with_data(GROUP, 1, b"blue").await.unwrap();
     blue.initialize(members([1, 2])).await.unwrap_err();
     assert!(!hosts.raft(2, GROUP).is_initialized());
