@@ -173,6 +173,10 @@ impl<C: NodeTypes> Receiver<C> for PinnedReceiver<C> {
         self.raft.local_nodes()
     }
 
+    fn takes_calls_for(&self, wanted: &str) -> bool {
+        self.raft.takes_calls_for(wanted)
+    }
+
     fn on_call_rejected(&self, network: u64, wanted: &str) -> Option<String> {
         self.raft.on_call_rejected(network, wanted)
     }
