@@ -84,13 +84,15 @@ pub struct Host<C: TypeConfig> {
     inner: Arc<Inner<C>>,
 }
 
+type Unopened<Id> = BTreeMap<(GroupId, Id), Box<[u8]>>;
+
 struct Inner<C: TypeConfig> {
     id: C::NodeId,
     /// A node is removed only once its stores are closed, or while its group is in `opening`.
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
     /// The nodes whose [`Groups::open`] has failed, and may have left stores that `stored` lacks, with their application data.
-    unopened: Mutex<BTreeMap<(GroupId, C::NodeId), Box<[u8]>>>,
+    unopened: Mutex<Unopened<C::NodeId>>,
     /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
     blocked: Mutex<BTreeMap<GroupId, C::NodeId>>,
     /// The groups that are being opened or removed, each with the callers that wait for that to finish.

@@ -7,6 +7,7 @@ use crate::types::compare::{Layouts, StateDigest};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "comparisons are rare, and their messages are boxed")]
 pub enum Compare {
     /// The leader asks a member for its `Status`, and shows that it still waits.
     Poll,
@@ -47,6 +48,7 @@ pub enum Compare {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "comparisons are rare, and their messages are boxed")]
 pub enum DigestStatus {
     /// The member is applying entries up to the index, or computing the digest.
     Pending,
