@@ -23,8 +23,8 @@ pub enum JoinError<C: TypeConfig> {
     /// A [`Host`](crate::Host) may also have ignored the group invitation. Check [`Groups::invited`](crate::Groups::invited), and look for
     /// `raft.host.occupied` or `raft.host.not_opened` in its log.
     #[error(
-        "nodes {nodes:?} are unreachable; a node must run before it can become a member: start it, \
-         check its address, and retry{}",
+        "nodes {nodes:?} are unreachable; a node must run before it can become a member, or be confirmed as one: start \
+         it, check its address, and retry{}",
         because(reason.as_deref())
     )]
     #[doc(alias = "Unreachable")]

@@ -121,6 +121,15 @@ impl Parser {
                 encoding.name()
             )));
         }
+        // Only the last cell of a tab-separated line can have a CR as data.
+        let cells_without_cr = record.cells.len() - usize::from(self.reading.format == Format::Tsv);
+        if record.text.contains(&b'\r')
+            && record.cells.iter().take(cells_without_cr).any(|it| it.contains(&b'\r'))
+        {
+            return Err(Problem::Malformed(
+                "the line has a CR, but only LF or CRLF ends a line: convert the line ends, or write it as \\r".into(),
+            ));
+        }
         Ok(())
     }
 }

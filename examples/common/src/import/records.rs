@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use csv::ByteRecord;
+use csv::{ByteRecord, Terminator};
 
 /// The default limit of a line. It fits any pair of 5 MiB, because JSON writes a byte as at most six.
 pub const LINE_BYTES_MAX: usize = 32 << 20;
@@ -11,6 +11,9 @@ pub const LINE_BYTES_MAX: usize = 32 << 20;
 pub(super) const TABS_MAX: usize = 1_000_000;
 
 const BUFFER_BYTES: usize = 32 << 10;
+
+/// The most CRs that belong to a line end. Python writes two on Windows, unless it is told otherwise.
+const CRS_MAX: usize = 2;
 
 /// One line, or several if a quoted cell spans them.
 pub(super) struct Record<'a> {
@@ -24,7 +27,7 @@ pub(super) struct Record<'a> {
     pub(super) has_too_many_tabs: bool,
 }
 
-/// The records of a text whose lines end with LF, CRLF or CR. An empty line is no record.
+/// The records of a text whose lines end with LF or CRLF. Any other CR is data.
 pub(super) struct Records<R> {
     reader: csv::Reader<Retained<R>>,
     cells: ByteRecord,
@@ -42,12 +45,12 @@ impl<R: Read> Records<R> {
             offset: 0,
             start: 0,
             line: 1,
-            is_after_cr: false,
             tabs: 0,
             searched: 0,
         };
         let reader = csv::ReaderBuilder::new()
             .delimiter(b'\t')
+            .terminator(Terminator::Any(b'\n'))
             .quoting(removes_quotes)
             .has_headers(false)
             .flexible(true)
@@ -70,15 +73,23 @@ impl<R: Read> Records<R> {
                 return Ok(None);
             }
             let text = &retained.bytes[start..(end - retained.offset) as usize];
-            let length = text.iter().rposition(|byte| !is_line_end(*byte)).map_or(0, |last| last + 1);
+            let text = text.strip_suffix(b"\n").unwrap_or(text);
+            let (length, crs) =
+                (text.len(), text.iter().rev().take(CRS_MAX).take_while(|it| **it == b'\r').count());
             if self.removes_quotes {
                 retained.count_lines(length);
             } else {
-                (retained.start, retained.is_after_cr) = (start + length, false);
+                retained.start += length;
+            }
+            if 0 < crs {
+                let last = self.cells.len() - 1;
+                let kept = self.cells[last][..self.cells[last].len().saturating_sub(crs)].to_vec();
+                self.cells.truncate(last);
+                self.cells.push_field(&kept);
             }
             // Otherwise this is the rest of a line that was cut at a limit.
             if std::mem::replace(&mut self.last_line, retained.line) < line {
-                break (line, start..start + length, tabs);
+                break (line, start..start + length - crs, tabs);
             }
         };
         Ok(Some(Record {
@@ -100,7 +111,6 @@ struct Retained<R> {
     /// Where in `bytes` the record starts, and in which line.
     start: usize,
     line: u64,
-    is_after_cr: bool,
     /// The tabs in the first `searched` bytes of the record.
     tabs: usize,
     searched: usize,
@@ -108,15 +118,12 @@ struct Retained<R> {
 
 impl<R> Retained<R> {
     fn skip_line_ends(&mut self) {
-        self.count_lines(self.bytes[self.start..].iter().take_while(|byte| is_line_end(**byte)).count());
+        self.count_lines(self.bytes[self.start..].iter().take_while(|byte| **byte == b'\n').count());
     }
 
-    /// Advances by `length` bytes. The positions of `csv` count no CR, and precede the empty lines that it skips.
+    /// Advances by `length` bytes. The positions of `csv` precede the empty lines that it skips.
     fn count_lines(&mut self, length: usize) {
-        for &byte in &self.bytes[self.start..self.start + length] {
-            self.line += u64::from(byte == b'\r' || (byte == b'\n' && !self.is_after_cr));
-            self.is_after_cr = byte == b'\r';
-        }
+        self.line += self.bytes[self.start..][..length].iter().filter(|byte| **byte == b'\n').count() as u64;
         self.start += length;
     }
 }
@@ -132,14 +139,10 @@ impl<R: Read> Read for Retained<R> {
         if new.contains(&b'\t') {
             self.tabs += new.iter().filter(|byte| **byte == b'\t').count();
         }
-        if self.bytes_max < self.bytes.len() || TABS_MAX < self.tabs {
+        if self.bytes_max.saturating_add(CRS_MAX) < self.bytes.len() || TABS_MAX < self.tabs {
             // The line may be endless. This ends the record, and unlike an error it lets `csv` continue.
             return Ok(0);
         }
         self.input.read(out).inspect(|length| self.bytes.extend_from_slice(&out[..*length]))
     }
-}
-
-fn is_line_end(byte: u8) -> bool {
-    matches!(byte, b'\n' | b'\r')
 }

@@ -56,7 +56,7 @@ fn encodings_line_ends_and_blank_lines_are_not_data() {
     let json = [r#"{"key":"a","value":"1"}"#, r#"{"key":"ö","value":"🦀"}"#];
     for (reading, [first, second]) in [(TSV, ["a\t1", "ö\t🦀"]), (RAW, ["a\t1", "ö\t🦀"]), (JSON, json)]
     {
-        for end in ["\n", "\r\n", "\r", "\r\r\n", "\n\n", "\n  \r\n", "\n\t\n"] {
+        for end in ["\n", "\r\n", "\r\r\n", "\n\n", "\n  \r\n", "\n\t\n"] {
             let plain = format!("{first}{end}{second}");
             let marked = format!("\u{feff}{plain}{end}");
             let (little, big) = (utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes));
@@ -65,6 +65,15 @@ fn encodings_line_ends_and_blank_lines_are_not_data() {
                 assert_eq!(read(input[..1].chain(&input[1..]), reading), ["a=1 ö=🦀"], "{input:?}");
             }
         }
+    }
+}
+
+#[test]
+fn lone_cr_is_data_in_a_value_and_ends_no_line() {
+    assert_eq!(read(&b"a\tx\ry\r\nb\t2\n"[..], TSV), ["a=x\ry b=2"]);
+    assert_eq!(read(&b"a\t\"x\r\"\r\n"[..], with("--quotes remove")), ["a=x\r"]);
+    for (input, reading) in [("a\t1\rb\t2\r", TSV), ("a\t1\rb\t2\r", RAW), ("{}\r{}", JSON)] {
+        assert_matches!(&read(input.as_bytes(), reading)[..], [error] if error.contains("only LF or CRLF"));
     }
 }
 
@@ -176,9 +185,7 @@ fn lines_keep_their_numbers_and_their_limit_however_the_input_arrives() {
         "malformed 14: the line is longer than 8 bytes; --line-bytes sets the limit",
         "malformed 16: there is no tab between key and value",
     ];
-    for (end, piece) in
-        ["\n", "\r\n", "\r"].into_iter().flat_map(|end| (1..30).map(move |piece| (end, piece)))
-    {
+    for (end, piece) in ["\n", "\r\n"].into_iter().flat_map(|end| (1..30).map(move |piece| (end, piece))) {
         let (blank, long) = (end.repeat(11), "\t9".repeat(piece));
         let input = format!("a\t123456{blank}b\t\"1{end}2\"{end}c\t123456{long}{end}d\t4{end}wrong");
         let events = read(Pieces(input.as_bytes(), piece), reading);
