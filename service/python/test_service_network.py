@@ -121,17 +121,23 @@ class Network(unittest.TestCase):
         query_until_served()
 
     def test_large_messages_on_a_thin_link_are_sent_once(self) -> None:
-        granted = self.client.write(acquire("n", "h" * LARGE_BYTES))
         subscription = without_expiries(self.other, self.client.query("started")[1])
-        command, writer, reader = acquire("s" * LARGE_BYTES), self.connect(), self.connect()
+        # Only a release may have a long name.
+        command, other = ({"Release": {"name": first * LARGE_BYTES, "holder": "a"}} for first in "sw")
+        writer, reader = self.connect(), self.connect()
         self.client.write(command)
-        self.relay.bytes_per_second, before = THIN_BYTES_PER_SECOND, self.relay.forwarded_bytes()
+        self.relay.bytes_per_second, before = THIN_BYTES_PER_SECOND * 3 // 4, self.relay.forwarded_bytes()
         page = self.pool.submit(next, subscription)
-        response = self.pool.submit(self.client.query, "n")
         query = self.pool.submit(reader.query, "q" * LARGE_BYTES)
-        write = self.pool.submit(writer.write, acquire("w" * LARGE_BYTES))
-        calls: list[Future[Any]] = [page, response, query, write]
+        write = self.pool.submit(writer.write, other)
+        calls: list[Future[Any]] = [page, query, write]
         self.assertFalse(wait(calls, TIMEOUT / 2).not_done)
-        self.assertLess(self.relay.forwarded_bytes() - before, 4.5 * LARGE_BYTES)
-        self.assertTrue((page.result().command, response.result()[0]) == (command, granted))
-        self.assertEqual((query.result()[0], write.result()["holder"]), (None, "a"))
+        self.assertLess(self.relay.forwarded_bytes() - before, 3.5 * LARGE_BYTES)
+        self.assertTrue(page.result().command == command)
+        self.assertEqual((query.result()[0], write.result()), (None, None))
+
+    def test_large_response_on_a_thin_link_is_sent_once(self) -> None:
+        granted, denials = self.client.write(acquire("n", "h" * 256)), LARGE_BYTES // 320
+        self.relay.bytes_per_second, before = THIN_BYTES_PER_SECOND // 3, self.relay.forwarded_bytes()
+        self.assertTrue(self.client.write_many([acquire("n")] * denials) == [granted] * denials)
+        self.assertLess(self.relay.forwarded_bytes() - before, 1.9 * LARGE_BYTES)
