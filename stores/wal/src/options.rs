@@ -43,10 +43,14 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Fits the segments to the `available` bytes. Even a log without entries may keep seven: four full ones before it relocates, the
-    /// active one, and two spares. The size is a power of two, so that most restarts keep it.
+    /// Fits the segments to the `available` bytes. The size is a power of two, so that most restarts keep it.
     pub(crate) fn for_space(&self, available: Option<u64>) -> Self {
-        let limit = available.map_or(u64::MAX, |bytes| 1 << (bytes / 32).max(1 << 20).ilog2());
+        /// Even a log without entries may keep seven segments: four full ones before it relocates, the
+        /// active one, and two spares. They must fit into a quarter of the space.
+        const SPACE_DIVISOR: u64 = 32;
+        /// Smaller segments would be allocated too often.
+        const BYTES_MIN: u64 = 1 << 20;
+        let limit = available.map_or(u64::MAX, |bytes| 1 << (bytes / SPACE_DIVISOR).max(BYTES_MIN).ilog2());
         Self { segment_bytes: self.segment_bytes.min(limit), ..self.clone() }
     }
 

@@ -36,7 +36,7 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn is_query_of_old_copy(&self, request_id: u64, cluster: ClusterId) -> bool {
         let committed = self.log.committed_membership();
         cluster == committed.membership.cluster()
-            && (QUERY + 1..QUERY | committed.log_id.index).contains(&request_id)
+            && request_id.checked_sub(QUERY).is_some_and(|index| 0 < index && index < committed.log_id.index)
     }
 
     /// Whether the committed membership has removed `leader`, which then learns that. A leader that removes itself may finish its term.
