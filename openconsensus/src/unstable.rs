@@ -48,7 +48,7 @@ pub async fn change_membership_once<C: TypeConfig>(
     change: MembershipChange<C>,
     expected: Option<LogId>,
 ) -> Result<LogId, ChangeMembershipError<C>> {
-    raft.change_membership_once(change, expected).await
+    raft.request_change(change, expected, crate::driver::Event::ChangeOnce).await
 }
 
 /// As [`Raft::shutdown`], but stops the node at the first poll. It saves no state, unless a [`Raft::leave`] has begun.

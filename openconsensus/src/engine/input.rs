@@ -100,7 +100,8 @@ pub enum Input<C: TypeConfig> {
         /// The voters.
         nodes: BTreeMap<C::NodeId, C::Node>,
     },
-    /// Change the membership. Reply: `MembershipChanged` or `ChangeMembershipFailed`.
+    /// Change the membership. Reply: `MembershipChanged` or `ChangeMembershipFailed`. A change of members that already holds succeeds
+    /// without a new entry, so it is safe to repeat. No other pending request may have the same id.
     ChangeMembership {
         /// The request id.
         request: RequestId,

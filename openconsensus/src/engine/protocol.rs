@@ -64,6 +64,7 @@ use membership::claim::Claim;
 use membership::former::FormerMembers;
 use membership::join::Joining;
 use membership::lossy::CodecGate;
+use membership::repetition::Repetition;
 use read::PendingRead;
 use read::inherited::FinalCommit;
 use read::lease::Promise;
@@ -110,6 +111,8 @@ pub struct Engine<C: TypeConfig> {
     forward_latency: Duration,
     /// Membership changes that have started, and whose outcome local clients await.
     changes: Vec<PendingChange>,
+    /// The changes of local clients that may turn out to hold already.
+    repetitions: Vec<Repetition<C>>,
     removal: Removal,
     /// The latest leader that has shown its store, because the membership records its id as that of a former member.
     returned_leader: Option<Box<(C::NodeId, StoreId)>>,
@@ -182,7 +185,7 @@ fingerprint! { Engine<C> {
     node_set: unconfirmed_peers;
     deadline: pause_yields_at;
     part: role, log, writes, snapshots, compaction, timers, quiescence, policy;
-    parts: reads, promise, forwarded, changes, awaited_transfers, joining, claim, held_replies, final_commit;
+    parts: reads, promise, forwarded, changes, repetitions, awaited_transfers, joining, claim, held_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
@@ -284,6 +287,7 @@ impl<C: TypeConfig> Engine<C> {
             forwarded: Vec::new(),
             forward_latency: Duration::ZERO,
             changes: Vec::new(),
+            repetitions: Vec::new(),
             awaited_transfers: Vec::new(),
             removal: Removal::default(),
             returned_leader: None,

@@ -116,8 +116,8 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The voter.
         id: C::NodeId,
     },
-    /// Rejected: no quorum of the new voters has responded within twice the maximum election timeout. Start the
-    /// unreachable voters, or remove those first.
+    /// Rejected: no quorum of the new voters has responded since the request, and the others have been silent for twice the maximum
+    /// election timeout. Start the unreachable voters, or remove those first.
     #[error(
         "the new voters {voters:?} would have no quorum: {silent:?} are unreachable; start or remove them first"
     )]

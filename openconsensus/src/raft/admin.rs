@@ -402,7 +402,6 @@ impl<C: TypeConfig> Raft<C> {
         let (name, awaited) = match input {
             Input::Initialize { ref nodes, .. } if nodes.len() == 1 => ("the bootstrap", Awaited::StartWait),
             Input::Initialize { .. } => ("the bootstrap", Awaited::Handshake),
-            Input::ChangeMembership { .. } => ("a membership change", Awaited::Cluster),
             Input::BuildSnapshot { .. } => ("a snapshot", Awaited::Stores),
             Input::PurgeLog { .. } => ("a purge", Awaited::Stores),
             _ => ("a change of leader", Awaited::Cluster),

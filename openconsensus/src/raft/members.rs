@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::driver::Awaited;
+use futures::channel::oneshot;
+
+use crate::driver::{Awaited, Event, Request};
 use crate::engine::{Input, Reply};
 use crate::error::{ChangeMembershipError, ReadError, WaitError, check_member};
 use crate::monitoring::health::PeerStatus;
 use crate::monitoring::metrics::{PeerMetrics, RaftMetrics, RoleName};
 use crate::runtime::MaybeSend;
-use crate::types::{Index, LogId, Membership, MembershipAt, MembershipChange, TypeConfig, inserted};
+use crate::types::{LogId, Membership, MembershipAt, MembershipChange, TypeConfig, inserted};
 
 use super::Raft;
 use super::admin::{UNASSIGNED_ID, unexpected};
@@ -36,41 +38,23 @@ impl<C: TypeConfig> Raft<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        let error = match self.change_membership_once(change.clone(), expected).await {
-            Ok(log_id) => return Ok(log_id),
-            Err(error) => error,
-        };
-        let may_hold = matches!(
-            error,
-            ChangeMembershipError::Empty
-                | ChangeMembershipError::AlreadyMember { .. }
-                | ChangeMembershipError::WrongRole { .. }
-                | ChangeMembershipError::UnknownNode { .. }
-        );
-        if !may_hold || change.concerns_zones() {
-            return Err(error);
-        }
-        // The leader that rejected the change may have been deposed, so only a read proves that it holds.
-        let (committed, metrics) = self.metrics_after_read().await?;
-        let MembershipAt { log_id, membership } = &metrics.membership;
-        if !holds(&change, membership) {
-            Err(error)
-        } else if committed < log_id.index || membership.is_joint() {
-            Err(ChangeMembershipError::InProgress { pending: *log_id })
-        } else {
-            Ok(*log_id)
-        }
+        self.request_change(change, expected, Event::Request).await
     }
 
-    /// Like [`change_membership`](Self::change_membership), but rejects a change that already holds.
-    pub(crate) async fn change_membership_once(
+    /// Passes the change to the worker in the `event`, which decides how the engine gets it.
+    pub(crate) async fn request_change(
         &self,
         change: MembershipChange<C>,
         expected: Option<LogId>,
+        event: fn(Box<Request<C>>) -> Event<C>,
     ) -> Result<LogId, ChangeMembershipError<C>> {
         self.await_sole_election().await;
         self.admit_change(&change).await?;
-        match self.call_engine(Input::ChangeMembership { request: UNASSIGNED_ID, change, expected }).await? {
+        let (reply, replied) = oneshot::channel();
+        let input = Input::ChangeMembership { request: UNASSIGNED_ID, change, expected };
+        self.push(event(Box::new(Request { input, data: None, reply })))?;
+        let reply = self.shared().explaining("a membership change", Awaited::Cluster, replied).await;
+        match reply.map_err(|_| self.shared().reason())? {
             Reply::MembershipChanged { log_id } => Ok(log_id),
             Reply::ChangeMembershipFailed(error) => Err(error),
             reply => unexpected(&reply),
@@ -243,7 +227,7 @@ impl<C: TypeConfig> Raft<C> {
         new: C::NodeId,
         node: C::Node,
     ) -> Result<LogId, ChangeMembershipError<C>> {
-        let (_, metrics) = self.metrics_after_read().await?;
+        let metrics = self.metrics_after_read().await?;
         let (at, membership) = (&metrics.membership, &metrics.membership.membership);
         let stays = |id| membership.is_member(id) && !membership.retiring().contains(&id);
         let was_member = membership.store(old).is_some();
@@ -255,14 +239,13 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(replacement(membership, leaving, new, node)?, Some(at.log_id)).await
     }
 
-    /// Returns the index of a linearizable read, and the metrics after it. They include every committed
-    /// membership change and none that was truncated.
-    async fn metrics_after_read(&self) -> Result<(Index, Arc<RaftMetrics<C>>), ChangeMembershipError<C>> {
+    /// The metrics after a linearizable read. They include every committed membership change and none that was truncated.
+    async fn metrics_after_read(&self) -> Result<Arc<RaftMetrics<C>>, ChangeMembershipError<C>> {
         match self.read_latest(false).await {
             // A new membership is published at once, before it is applied, so these metrics have it.
-            Ok(index) => Ok((index, self.metrics().latest())),
+            Ok(_) => Ok(self.metrics().latest()),
             Err(ReadError::Behind { needed, .. }) if needed <= self.metrics().latest().committed => {
-                Ok((needed, self.metrics().latest()))
+                Ok(self.metrics().latest())
             }
             Err(ReadError::Fatal(fatal)) => Err(fatal.into()),
             Err(
@@ -273,32 +256,6 @@ impl<C: TypeConfig> Raft<C> {
                 | ReadError::Diverged,
             ) => Err(not_leader(&self.metrics().latest())),
         }
-    }
-}
-
-/// Whether `change` names a node, `membership` is what it asks for, and no pending step will undo that.
-fn holds<C: TypeConfig>(change: &MembershipChange<C>, membership: &Membership<C>) -> bool {
-    let (voters, goal) = (membership.voters(), membership.goal());
-    let goal = if goal.is_empty() { voters } else { goal };
-    let stays = |id: &C::NodeId| membership.is_member(*id) && !membership.retiring().contains(id);
-    match change {
-        MembershipChange::AddLearners(nodes) | MembershipChange::UpdateNodes(nodes) => {
-            !nodes.is_empty() && nodes.iter().all(|(id, node)| membership.node(*id) == Some(node))
-        }
-        MembershipChange::Promote(ids) => !ids.is_empty() && ids.is_subset(voters) && ids.is_subset(goal),
-        MembershipChange::Demote(ids) => {
-            !ids.is_empty() && ids.iter().all(stays) && ids.is_disjoint(voters) && ids.is_disjoint(goal)
-        }
-        // An id that was never a member is more likely a mistake than a repetition.
-        MembershipChange::Remove(ids) => {
-            !ids.is_empty()
-                && ids.iter().all(|id| !membership.is_member(*id) && membership.store(*id).is_some())
-        }
-        MembershipChange::SetVoters(ids) => ids == voters && ids == goal,
-        MembershipChange::Set { voters, nodes } => {
-            voters == goal && membership.nodes().iter().filter(|(id, _)| stays(id)).eq(nodes)
-        }
-        MembershipChange::SetZones(_) | MembershipChange::SetCommitZones(_) => false,
     }
 }
 

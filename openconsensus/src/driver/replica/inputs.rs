@@ -188,6 +188,10 @@ impl<C: TypeConfig> Replica<C> {
                     }
                     self.engine.step(now, input);
                 }
+                Event::ChangeOnce(request) => {
+                    let input = self.requests.input(*request);
+                    self.engine.step_without_repetition(now, input);
+                }
                 Event::Call(call) => self.on_call(now, *call),
                 Event::Schemas(query) => self.query_schemas(round, *query),
                 Event::SchemaReport(report) => self.on_schema_report(now, *report),

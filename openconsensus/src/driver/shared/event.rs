@@ -34,6 +34,8 @@ pub(crate) enum Event<C: TypeConfig> {
     Receive { from: C::NodeId, messages: Vec<Message<C>>, counted: Counted },
     /// A request that expects a reply from the engine. Rare variants are boxed to keep the enum small.
     Request(Box<Request<C>>),
+    /// A change of the membership that fails if it already holds.
+    ChangeOnce(Box<Request<C>>),
     /// A call that is to be explained if it takes long.
     Call(Box<Call<C>>),
     /// A client was waiting for `entry`, but a different entry was applied at its index.

@@ -149,17 +149,21 @@ impl<C: TypeConfig> Engine<C> {
         !(self.reads.is_empty()
             && self.forwarded.is_empty()
             && self.changes.is_empty()
+            && self.repetitions.is_empty()
             && self.awaited_transfers.is_empty())
     }
 
     #[inline(never)]
     fn derive_all(&mut self, now: Instant) {
+        // This may begin a read, and the second call may end one.
+        self.resolve_repetitions(now);
         self.lead(now);
         self.forward_reads(now);
         self.forward_transfers(now);
         self.expire_forwarded(now);
         self.advance_drain();
         self.resolve_changes(now);
+        self.resolve_repetitions(now);
         self.update_was_member();
         self.note_former_members(now);
         self.compact(now);

@@ -36,6 +36,7 @@ impl<C: TypeConfig> Engine<C> {
         self.fail_changes();
         self.fail_awaited_transfers();
         self.fail_storage_requests();
+        self.fail_repetitions();
         self.failed = true;
         self.timers.stop_all();
         // Queued messages may depend on state that is not durable.

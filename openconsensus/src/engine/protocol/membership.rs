@@ -9,6 +9,7 @@ pub(super) mod former;
 pub(super) mod identity;
 pub(super) mod join;
 pub(super) mod lossy;
+pub(super) mod repetition;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

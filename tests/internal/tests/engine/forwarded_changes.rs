@@ -78,8 +78,8 @@ fn follower_relays_leader_rejections() {
     let mut cluster = led_by_node_1(Config::default());
     let asked = [
         (remove(9), ChangeMembershipError::UnknownNode { id: 9, members: BTreeSet::from([1, 2, 3]) }),
-        (MembershipChange::Promote([2].into()), ChangeMembershipError::WrongRole { id: 2, is_voter: true }),
-        (MembershipChange::SetVoters([1, 2, 3].into()), ChangeMembershipError::Empty),
+        (MembershipChange::AddLearners([].into()), ChangeMembershipError::Empty),
+        (MembershipChange::Remove([1, 2, 3].into()), ChangeMembershipError::NoVoters),
     ];
     for (change, error) in asked {
         let request = cluster.change(3, change);

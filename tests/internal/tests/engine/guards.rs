@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use openconsensus::engine::{Input, Reply};
 use openconsensus::wire::Body;
-use openconsensus::{ChangeMembershipError, Config, LogId, MembershipChange, Message};
+use openconsensus::{ChangeMembershipError, Config, LogId, MembershipChange, Message, Tuning};
 use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
 
 /// The default `election_timeout_ms`.
@@ -99,6 +99,92 @@ fn adding_voter_is_rejected_without_quorum() {
     cluster.run(ELECTION_TIMEOUT_MS);
     let reply = cluster.reply(change);
     assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::QuorumSilent { .. })));
+}
+
+#[test]
+fn change_of_voters_does_not_count_on_a_node_that_failed_just_before_the_request() {
+    let changes = [
+        (3, 3, MembershipChange::Remove([2].into())),
+        (3, 3, MembershipChange::Demote([1].into())),
+        (3, 3, MembershipChange::SetVoters([1, 3].into())),
+        (1, 4, MembershipChange::Promote([4].into())),
+    ];
+    for (voters, failed, change) in changes {
+        let mut cluster = Cluster::of(voters);
+        cluster.elect(1);
+        cluster.add_fresh(4);
+        cluster.change(1, MembershipChange::AddLearners(nodes([4])));
+        cluster.run(ELECTION_TIMEOUT_MS);
+        cluster.crash(failed);
+        cluster.run(1);
+        let request = cluster.change(1, change.clone());
+        cluster.run(5 * ELECTION_TIMEOUT_MS);
+        assert_matches!(
+            cluster.reply(request),
+            Some(Reply::ChangeMembershipFailed(
+                ChangeMembershipError::QuorumSilent { .. } | ChangeMembershipError::NotActive { .. }
+            )),
+            "{change:?}"
+        );
+        let write = cluster.write(1, 7);
+        cluster.settle();
+        assert_eq!(cluster.outcome(write), Outcome::Applied, "{change:?}");
+    }
+}
+
+#[test]
+fn change_of_voters_waits_only_for_a_round_trip_to_its_quorum() {
+    let mut cluster = Cluster::of(5);
+    cluster.elect(1);
+    cluster.crash(5);
+    cluster.run(1);
+    let request = cluster.change(1, MembershipChange::Remove([2].into()));
+    cluster.settle();
+    assert_matches!(cluster.reply(request), Some(Reply::MembershipChanged { .. }));
+}
+
+#[test]
+fn repeated_change_succeeds_on_any_node_without_a_new_entry() {
+    let mut cluster = Cluster::with_layout("aaa", 0, Config::default());
+    cluster.elect(1);
+    cluster.add_fresh(4);
+    for change in [
+        MembershipChange::AddLearners(nodes([4])),
+        MembershipChange::Promote([4].into()),
+        MembershipChange::Demote([3].into()),
+        MembershipChange::Remove([3].into()),
+        MembershipChange::SetVoters([1, 2].into()),
+    ] {
+        let entries = [1, 1, 2].map(|id| {
+            let request = cluster.change(id, change.clone());
+            cluster.run(ELECTION_TIMEOUT_MS);
+            match cluster.reply(request) {
+                Some(Reply::MembershipChanged { log_id }) => *log_id,
+                reply => panic!("{change:?} on node {id}: {reply:?}"),
+            }
+        });
+        assert_eq!(entries, [cluster.metrics(1).last; 3], "{change:?}");
+    }
+}
+
+#[test]
+fn deposed_leader_does_not_confirm_a_change_that_its_successor_has_undone() {
+    let tuning = Tuning { check_quorum: false, ..Tuning::default() };
+    let mut cluster = Cluster::with_config(5, Config { tuning, ..Config::default() });
+    cluster.elect(1);
+    cluster.isolate(&[1]);
+    cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |it| (2..=5).any(|id| it.is_leader(id)));
+    let leader = (2..=5).find(|id| cluster.is_leader(*id)).unwrap();
+    cluster.run(5 * ELECTION_TIMEOUT_MS);
+    let demotion = cluster.change(leader, MembershipChange::Demote([1].into()));
+    cluster.settle();
+    assert_matches!(cluster.reply(demotion), Some(Reply::MembershipChanged { .. }));
+    let request = cluster.change(1, MembershipChange::Promote([1].into()));
+    cluster.run(Tuning::default().read_timeout_ms + ELECTION_TIMEOUT_MS);
+    assert_matches!(
+        cluster.reply(request),
+        Some(Reply::ChangeMembershipFailed(ChangeMembershipError::NotLeader { .. }))
+    );
 }
 
 #[test]

@@ -376,8 +376,11 @@ fn leader_counts_itself_only_as_voter() {
     cluster.run(60);
     assert!(lease(&cluster, 1).is_some(), "nodes 1 and 2 are a quorum");
     cluster.change(1, MembershipChange::Remove(BTreeSet::from([1])));
+    // The change needs responses from both new voters. These promise nothing.
+    let (round, term) = (next_round(&mut cluster), cluster.term(1));
+    [2, 3].into_iter().for_each(|id| cluster.receive(1, id, response(0, round, term)));
     cluster.intercept(|_| true);
-    assert!(cluster.is_leader(1));
+    assert!(cluster.is_leader(1) && !cluster.membership(1).is_voter(1));
     // Let the last promise of node 3 expire.
     cluster.skip(EXPIRED_MS - 60);
     let round = next_round(&mut cluster);

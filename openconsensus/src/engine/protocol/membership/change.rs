@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::engine::features::catch_up::FEW_ENTRIES;
 use crate::engine::fingerprint::fingerprint;
-use crate::engine::protocol::leader::Requester;
+use crate::engine::protocol::leader::{Context, Leader, Requester};
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::progress::Progress;
 use crate::engine::timer::Timer;
@@ -28,17 +28,20 @@ pub(in crate::engine) struct PendingChange {
 fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
 /// A change that waits until the peers of a new or woken leader have responded or timed out, until the entries that it
-/// [unblocks](Self::relaxed_zones) have committed, or briefly for the state of a learner that it promotes.
+/// [unblocks](Self::relaxed_zones) have committed, until a quorum of its voters has responded, or briefly for the state of a
+/// learner that it promotes.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
     requester: Requester<C>,
     change: MembershipChange<C>,
     expected: Option<LogId>,
     since: Instant,
+    /// The latest heartbeat round before the request.
+    round: u64,
 }
 
 // The request determines the change.
-fingerprint!(DeferredChange<C> { part: requester; past: since; nothing: change, expected });
+fingerprint!(DeferredChange<C> { part: requester; past: since; value: round; nothing: change, expected });
 
 impl<C: TypeConfig> DeferredChange<C> {
     /// The number of zones, if this is a valid request to lower it.
@@ -46,6 +49,23 @@ impl<C: TypeConfig> DeferredChange<C> {
         let MembershipChange::SetCommitZones(zones) = self.change else { return None };
         let is_current = self.expected.is_none_or(|expected| expected == log.membership_at().log_id);
         ((1..log.membership().commit_zones()).contains(&zones) && is_current).then_some(zones)
+    }
+
+    /// Whether this is a valid change of voters, and no quorum of the new ones has responded since the request. Earlier responses
+    /// prove too little: a script may stop one node, and remove another at once.
+    fn lacks_responses(&self, leader: &Leader<C>, cx: &Context<'_, C>, now: Instant) -> bool {
+        let next = leader.may_change(cx, self.expected).and_then(|()| leader.plan(cx, now, &self.change));
+        let Some(next) = next.ok().filter(|next| leader.check_placement(cx, now, next).is_ok()) else {
+            return false;
+        };
+        let has_responded = |id: &&C::NodeId| {
+            let liveness = leader.peers.get(id).map(|peer| &peer.liveness);
+            liveness.is_none_or(|it| self.round < it.acked_round() || Some(self.since) <= it.contact)
+        };
+        let voters = next.voters();
+        voters != cx.log.membership().voters()
+            && voters.iter().filter(has_responded).count() <= voters.len() / 2
+            && voters.iter().any(|id| !has_responded(&id) && !leader.is_unresponsive(cx.config, now, *id))
     }
 }
 
@@ -70,7 +90,11 @@ impl<C: TypeConfig> Engine<C> {
         {
             leader.abort_transfer_for(&mut cx, &change);
         }
-        leader.deferred_changes.push(DeferredChange { requester, change, expected, since: now });
+        let change = DeferredChange { requester, change, expected, since: now, round: leader.round };
+        if change.lacks_responses(leader, &cx, now) {
+            leader.send_heartbeats(&mut cx, now, false);
+        }
+        leader.deferred_changes.push(change);
         self.resume_changes(now);
     }
 
@@ -106,7 +130,8 @@ impl<C: TypeConfig> Engine<C> {
                 now < leader.since + millis(2 * cx.config.election_timeout_ms_max())
                     && silent.iter().any(|id| leader.has_yet_to_respond(*id))
             }
-            Ok(_) | Err(_) => false,
+            Ok(_) => change.lacks_responses(leader, &cx, now),
+            Err(_) => false,
         };
         let waits = |change| if is_settled { awaits_peer(change) } else { unblocks(change) };
         let mut waiting = Vec::from_iter(leader.deferred_changes.iter().map(waits)).into_iter();
@@ -129,6 +154,7 @@ impl<C: TypeConfig> Engine<C> {
         change: MembershipChange<C>,
         expected: Option<LogId>,
     ) {
+        self.watch_for_repetition(request, &change);
         // The wire format has no changes of zones.
         let Some(leader) = self.forwarding_target().filter(|_| !change.concerns_zones()) else {
             return self.request_change(now, Requester::Local(request), change, expected);
