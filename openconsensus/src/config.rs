@@ -188,7 +188,8 @@ settings! {
         #[allowed(config.tuning.append_bytes_max..=TIB, MEMORY)]
         pub inflight_bytes_max: u64,
         /// The size of the cache of recent durable entries. Entries that are not yet durable are kept in addition. A node on a
-        /// [`Host`](crate::Host) caches only what its state machine or a peer still needs. Raise it if the counter `catch_up_reads` grows.
+        /// [`Host`](crate::Host) caches only what its state machine or a peer still needs, and the leaders there share one such limit
+        /// for their peers, beyond 4 KiB each. Raise it if the counter `catch_up_reads` grows.
         #[default(32 * MIB)]
         #[allowed(0..=TIB, MEMORY)]
         pub tail_bytes_max: u64,
@@ -246,7 +247,8 @@ settings! {
         /// this long, or an install has read no data for this long.
         ///
         /// A node cannot tell a slow snapshot call from one that hangs, so raise this if a healthy build, flush or `current_snapshot` takes
-        /// longer. On a [`Host`](crate::Host), a peer whose `apply` stalls for this long counts as [absent](crate::guide::sizing#the-held-log).
+        /// longer. On a [`Host`](crate::Host), such a build or install no longer counts against `snapshots_max`, and a peer whose
+        /// `apply` stalls for this long counts as [absent](crate::guide::sizing#the-held-log).
         #[default(300_000)]
         #[allowed(100..=86_400_000, TIMEOUT)]
         pub snapshot_install_timeout_ms: u64,

@@ -72,8 +72,8 @@ where
             Sending { peer, node, request, outgoing: outgoing.clone(), network, shared: shared.clone() };
         let span = tracing::info_span!("raft.snapshot.send", node = %shared.id, %peer, %last);
         let progress = || outgoing.progress().last;
-        let response =
-            permit.hold_for(sending.run().instrument(span), &*shared.clock, &tuning, progress).await;
+        let (sending, hung_ms) = (sending.run().instrument(span), tuning.snapshot_progress_timeout_ms);
+        let response = permit.hold_for(sending, &*shared.clock, &tuning, hung_ms, progress).await;
         match outgoing.progress().failure {
             Some(error) => unreadable(id, Some(last), &error, &shared),
             None => Input::SnapshotSent { id, response },

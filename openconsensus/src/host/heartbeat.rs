@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use crate::driver::FromHost;
-use crate::driver::monitor::{Actions, Outgoing};
+use crate::driver::monitor::{Actions, BACKLOG, Outgoing};
 use crate::engine::Input;
 use crate::network::RaftNetwork;
 use crate::network::panics::contain;
@@ -39,7 +39,8 @@ where
         });
         let Actions { send, silent, wake, down, up } = {
             let mut monitor = lock(&host.state.monitor);
-            monitor.fault = finding.suspected;
+            let has_backlog = 0 < host.state.backlogs.load(Ordering::Relaxed);
+            monitor.fault = finding.suspected.or(has_backlog.then_some(BACKLOG));
             monitor.tick(now)
         };
         for Outgoing { host, address, messages } in send {

@@ -50,8 +50,8 @@ impl<C: TypeConfig> Host<C> {
     }
 
     /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a restart. Among equally good
-    /// voters, each goes to the healthy host that leads the fewest of this host's groups. The host can be elected again, so keep your
-    /// placement driver from moving leaders back.
+    /// voters, each goes to the healthy host that leads the fewest of this host's groups. A host that is still catching up, in any
+    /// group, comes last. This host can be elected again, so keep your placement driver from moving leaders back.
     ///
     /// Returns the failed transfers. Groups without another voter are not reported.
     #[doc(alias = "transfer_leadership")]
@@ -132,7 +132,9 @@ impl<C: TypeConfig> Host<C> {
         counts: &Mutex<BTreeMap<C::NodeId, usize>>,
     ) -> Option<C::NodeId> {
         let (monitor, mut counts) = (lock(&self.inner.state.monitor), lock(counts));
-        let load = |host| (monitor.has_fault(host), counts.get(&host).copied().unwrap_or(0));
+        let load = |host| {
+            (monitor.has_fault(host), monitor.has_backlog(host), counts.get(&host).copied().unwrap_or(0))
+        };
         let best = (0..successors.len()).min_by_key(|at| load(C::host(successors[*at])))?;
         *counts.entry(C::host(successors[best])).or_default() += 1;
         Some(successors.remove(best))

@@ -1,6 +1,7 @@
 //! The context of a node that runs on a host.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use crate::driver::shared::log_hold::HostHold;
@@ -29,6 +30,10 @@ pub(crate) struct HostState<C: TypeConfig> {
     windows: Mutex<BTreeMap<C::NodeId, Window<C>>>,
     /// The log that the groups hold for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<HostHold>,
+    /// The entries that its leaders have in memory.
+    pub(in crate::driver) cached_bytes: AtomicU64,
+    /// How many of its nodes work off a backlog.
+    pub(crate) backlogs: AtomicI64,
 }
 
 /// A hosted node's id and group, and the state of its host.
@@ -56,6 +61,8 @@ impl<C: TypeConfig> HostState<C> {
             comparisons: Mutex::default(),
             windows: Mutex::default(),
             held_log_bytes: Arc::default(),
+            cached_bytes: AtomicU64::new(0),
+            backlogs: AtomicI64::new(0),
         })
     }
 

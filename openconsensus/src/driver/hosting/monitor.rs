@@ -27,6 +27,10 @@ const PEERS_MAX: usize = 4096;
 /// the report while the failure lasts.
 pub(in crate::driver) const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
+/// The fault in the heartbeats of a host on which a node works off a backlog. Its other groups would wait behind that, which their
+/// leaders cannot see while they are idle. It only orders the targets of a hand-over.
+pub(crate) const BACKLOG: HealthFault = HealthFault::ApplySlow;
+
 /// The relation of a local replica to another host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Link {
@@ -140,7 +144,8 @@ impl<C: TypeConfig> Monitor<C> {
                 let is_foreign = local.conflicts_with(identity.deployment);
                 peer.owes_response |= wants_response && (is_foreign || peer.links == 0);
                 if !is_foreign {
-                    peer.fault = fault;
+                    (peer.fault, peer.has_backlog) =
+                        (fault.filter(|it| *it != BACKLOG), fault == Some(BACKLOG));
                     return self.accept(now, from, identity, digest);
                 }
                 self.reject(now, from, identity);
@@ -227,6 +232,11 @@ impl<C: TypeConfig> Monitor<C> {
     /// Whether the latest heartbeat of `host` has reported a stall.
     pub(crate) fn has_fault(&self, host: C::NodeId) -> bool {
         self.peers.get(&host).is_some_and(|peer| peer.fault.is_some())
+    }
+
+    /// Whether the latest heartbeat of `host` has reported a [`BACKLOG`].
+    pub(crate) fn has_backlog(&self, host: C::NodeId) -> bool {
+        self.peers.get(&host).is_some_and(|peer| peer.has_backlog)
     }
 
     /// The network cannot reach the address of `host`, which may have moved.

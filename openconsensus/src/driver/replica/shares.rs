@@ -1,4 +1,5 @@
-//! A node's shares of what its host has once for all groups: the disk, the windows for catch-up, the builds and comparisons, and the verdict on stalls.
+//! A node's shares of what its host has once for all groups: the disk, the cache, the windows for catch-up, the builds and
+//! comparisons, and the verdict on stalls.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,6 +18,9 @@ use crate::types::{GroupId, Index, TypeConfig};
 /// The host learns of the log's size once it has changed by a sixteenth, within these bounds.
 const REPORT_BYTES: [u64; 2] = [2 << 10, 1 << 20];
 
+/// A leader's cache of this size does not count towards the host's, so that small writes touch nothing that the groups share.
+const UNCOUNTED_CACHE_BYTES: u64 = 4 << 10;
+
 /// Dropping it releases the shares to the other groups.
 pub(crate) struct Shares<C: TypeConfig> {
     group: GroupId,
@@ -24,6 +28,10 @@ pub(crate) struct Shares<C: TypeConfig> {
     free_space: Option<FreeSpace>,
     /// The size of the whole log at the latest report.
     reported_bytes: u64,
+    /// Its part of the host's `cached_bytes`.
+    cached_bytes: u64,
+    /// Whether it is among the host's `backlogs`.
+    has_backlog: bool,
     stall: Option<HealthFault>,
     catch_ups: Vec<CatchUp<C>>,
     /// Set while it waits for a turn to build, or builds. A build has the time of its start.
@@ -58,6 +66,8 @@ impl<C: TypeConfig> Shares<C> {
             host: context.host_state.clone(),
             free_space,
             reported_bytes: 0,
+            cached_bytes: 0,
+            has_backlog: false,
             stall: None,
             catch_ups: Vec::new(),
             build: None,
@@ -124,7 +134,7 @@ impl<C: TypeConfig> Shares<C> {
         });
     }
 
-    /// A build that takes longer than `snapshot_progress_timeout_ms` may be hung, and counts no more.
+    /// A build that takes longer than `snapshot_install_timeout_ms` is hung, and counts no more.
     #[inline(never)]
     fn share_builds(&mut self, now: Instant, engine: &mut Engine<C>, waker: &Waker) {
         let began = engine.is_building().then(|| self.build.flatten().unwrap_or(now));
@@ -136,7 +146,7 @@ impl<C: TypeConfig> Shares<C> {
         let (held, wanted) =
             (self.build_deadline(now, engine).is_some().into(), engine.awaits_build_turn().into());
         self.build_limits = Limits { total: engine.config().tuning.snapshots_max, turn: 1 };
-        let demand = Demand { held, wanted, is_urgent: false };
+        let demand = Demand { held, wanted, is_urgent: engine.peer_awaits_build(now) };
         if 0 < lock(&self.host.builds).update(self.group, demand, self.build_limits, waker) {
             self.build = Some(Some(now));
             engine.grant_build();
@@ -147,7 +157,7 @@ impl<C: TypeConfig> Shares<C> {
     #[inline]
     pub(super) fn build_deadline(&self, now: Instant, engine: &Engine<C>) -> Option<Instant> {
         let deadline =
-            self.build?? + Duration::from_millis(engine.config().tuning.snapshot_progress_timeout_ms);
+            self.build?? + Duration::from_millis(engine.config().tuning.snapshot_install_timeout_ms);
         (now < deadline).then_some(deadline)
     }
 
@@ -178,13 +188,17 @@ impl<C: TypeConfig> Shares<C> {
         is_needed
     }
 
-    /// Reports the log's size and the node's stall. Returns whether the host's verdict has changed.
+    /// Reports the sizes of the log and the cache, and the node's backlog and stall. Returns whether the host's verdict has changed.
     #[inline]
     pub(super) fn after_visit(&mut self, now: Instant, engine: &mut Engine<C>) -> bool {
         let change = engine.log_bytes().abs_diff(self.reported_bytes);
         if (self.reported_bytes / 16).clamp(REPORT_BYTES[0], REPORT_BYTES[1]) < change {
             self.report_log(engine);
         }
+        if UNCOUNTED_CACHE_BYTES < engine.leader_cache_bytes() || 0 < self.cached_bytes {
+            self.share_cache(engine);
+        }
+        self.set_backlog(engine.has_backlog(now));
         let stall = engine.stall(now);
         if std::mem::replace(&mut self.stall, stall) != stall {
             self.host.stalls.set(self.group, stall.map(|fault| (fault, now)));
@@ -196,6 +210,27 @@ impl<C: TypeConfig> Shares<C> {
             engine.set_host_fault(now, verdict);
         }
         has_changed
+    }
+
+    /// Evicts what the leaders of the host cache beyond `tail_bytes_max`, as far as only this leader's peers need it.
+    #[inline(never)]
+    fn share_cache(&mut self, engine: &mut Engine<C>) {
+        let counted = |engine: &Engine<C>| engine.leader_cache_bytes().saturating_sub(UNCOUNTED_CACHE_BYTES);
+        let others = self.host.cached_bytes.load(Ordering::Relaxed) - self.cached_bytes;
+        engine.shrink_cache(
+            engine.config().tuning.tail_bytes_max.saturating_sub(others) + UNCOUNTED_CACHE_BYTES,
+        );
+        let before = std::mem::replace(&mut self.cached_bytes, counted(engine));
+        if before != self.cached_bytes {
+            self.host.cached_bytes.fetch_add(self.cached_bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn set_backlog(&mut self, has_backlog: bool) {
+        if std::mem::replace(&mut self.has_backlog, has_backlog) != has_backlog {
+            self.host.backlogs.fetch_add(if has_backlog { 1 } else { -1 }, Ordering::Relaxed);
+        }
     }
 
     /// The stall that all groups of the host share.
@@ -233,5 +268,7 @@ impl<C: TypeConfig> Drop for Shares<C> {
         }
         lock(&self.host.logs).report(group, Usage::default(), None);
         self.host.stalls.set(group, None);
+        self.host.cached_bytes.fetch_sub(self.cached_bytes, Ordering::Relaxed);
+        self.set_backlog(false);
     }
 }

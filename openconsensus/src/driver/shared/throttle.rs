@@ -74,8 +74,8 @@ pub(crate) struct Semaphore<C: TypeConfig> {
 }
 
 struct Queue<C: TypeConfig> {
-    /// The peer host of each outstanding permit, and whether it is for a voter.
-    active: Vec<(C::NodeId, bool)>,
+    /// The peer host against whose limit each outstanding permit counts, and whether it is for a voter.
+    active: Vec<(Option<C::NodeId>, bool)>,
     waiters: VecDeque<Waiter<C>>,
 }
 
@@ -90,7 +90,7 @@ struct Waiter<C: TypeConfig> {
 /// Allows one transfer. Dropping it admits the next waiter.
 pub(crate) struct Permit<C: TypeConfig> {
     semaphore: Arc<Semaphore<C>>,
-    host: C::NodeId,
+    host: Option<C::NodeId>,
     is_voter: bool,
 }
 
@@ -120,7 +120,11 @@ impl<C: TypeConfig> Semaphore<C> {
             let granted = lock(&self.queue).next();
             let Some(Waiter { host, priority, permit, .. }) = granted else { return };
             // If the waiter has just been cancelled, dropping its permit admits the next one.
-            drop(permit.send(Permit { semaphore: self.clone(), host, is_voter: priority.is_voter }));
+            drop(permit.send(Permit {
+                semaphore: self.clone(),
+                host: Some(host),
+                is_voter: priority.is_voter,
+            }));
         }
     }
 }
@@ -129,16 +133,16 @@ impl<C: TypeConfig> Queue<C> {
     fn next(&mut self) -> Option<Waiter<C>> {
         self.waiters.retain(|waiter| !waiter.permit.is_canceled());
         let admitted = self.waiters.iter().enumerate().filter(|(_, waiter)| self.admits(waiter));
-        let permits_of = |host| self.active.iter().filter(|(other, _)| *other == host).count();
+        let permits_of = |host| self.active.iter().filter(|(other, _)| *other == Some(host)).count();
         let (position, _) = admitted.min_by_key(|(_, it)| (it.priority.order(), permits_of(it.host)))?;
         let granted = self.waiters.remove(position)?;
-        self.active.push((granted.host, granted.priority.is_voter));
+        self.active.push((Some(granted.host), granted.priority.is_voter));
         Some(granted)
     }
 
     fn admits(&self, Waiter { host, priority, tuning, .. }: &Waiter<C>) -> bool {
-        let to_host = || self.active.iter().filter(|(other, _)| other == host);
-        let is_voter = |(_, is_voter): &(C::NodeId, bool)| *is_voter;
+        let to_host = || self.active.iter().filter(|(other, _)| *other == Some(*host));
+        let is_voter = |(_, is_voter): &(Option<C::NodeId>, bool)| *is_voter;
         let may_exceed = priority.is_voter;
         let (total, with_host) = (self.active.len() as u64, to_host().count() as u64);
         (total < tuning.snapshots_max || may_exceed && !self.active.iter().any(is_voter))
@@ -147,20 +151,24 @@ impl<C: TypeConfig> Queue<C> {
 }
 
 impl<C: TypeConfig> Permit<C> {
-    /// Runs `transfer`, but releases the permit early if `progress` stays the same for `snapshot_progress_timeout_ms`.
-    /// Hung groups could otherwise hold all permits of a host.
+    /// Runs `transfer`. Once `progress` has stayed the same for `snapshot_progress_timeout_ms`, it no longer counts against the limit
+    /// of its peer, and after `hung_ms` not at all. Hung groups could otherwise hold all permits of a host.
     pub(crate) async fn hold_for<T, P: PartialEq>(
-        self,
+        mut self,
         transfer: impl Future<Output = T>,
         clock: &dyn Clock,
         tuning: &Tuning,
+        hung_ms: u64,
         progress: impl Fn() -> P,
     ) -> T {
         const SAMPLES: u32 = 8;
         let interval = Duration::from_millis(tuning.snapshot_progress_timeout_ms) / SAMPLES;
         let mut transfer = pin!(transfer.fuse());
         let (mut seen, mut unchanged) = (progress(), 0);
-        while unchanged < SAMPLES {
+        while interval * unchanged < Duration::from_millis(hung_ms) {
+            if unchanged == SAMPLES {
+                self.leave_peer();
+            }
             select_biased! {
                 end = transfer => return end,
                 () = pin!(reached(clock, clock.now() + interval).fuse()) => {}
@@ -171,16 +179,26 @@ impl<C: TypeConfig> Permit<C> {
         drop(self);
         transfer.await
     }
+
+    fn leave_peer(&mut self) {
+        self.update(|active, position| active[position].0 = None);
+        self.host = None;
+    }
+
+    /// Changes this permit's record, and admits the waiters that this allows.
+    fn update(&self, change: impl FnOnce(&mut Vec<(Option<C::NodeId>, bool)>, usize)) {
+        {
+            let active = &mut lock(&self.semaphore.queue).active;
+            let position = active.iter().position(|permit| *permit == (self.host, self.is_voter));
+            change(active, position.expect("a permit is active until it is dropped"));
+        }
+        self.semaphore.grant();
+    }
 }
 
 impl<C: TypeConfig> Drop for Permit<C> {
     fn drop(&mut self) {
-        {
-            let active = &mut lock(&self.semaphore.queue).active;
-            let position = active.iter().position(|permit| *permit == (self.host, self.is_voter));
-            active.swap_remove(position.expect("a permit is active until it is dropped"));
-        }
-        self.semaphore.grant();
+        self.update(|active, position| _ = active.swap_remove(position));
     }
 }
 

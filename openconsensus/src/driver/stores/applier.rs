@@ -472,7 +472,9 @@ where
         let data = incoming.stream(meta.size_bytes, self.shared.clone(), cancel);
         let applied = meta.applied_state();
         let installing = self.state_machine.install_snapshot(Snapshot { meta, data });
-        let result = permit.hold_for(installing, &*self.shared.clock, &tuning, || incoming.bytes()).await;
+        // After the last byte, a state machine may take minutes to load a large state.
+        let (clock, hung_ms) = (&*self.shared.clock, tuning.snapshot_install_timeout_ms);
+        let result = permit.hold_for(installing, clock, &tuning, hung_ms, || incoming.bytes()).await;
         let has_failed = incoming.has_failed();
         match result {
             Ok(()) if has_failed => Err(Fatal::StateMachine(AnyError::error(format!(

@@ -399,11 +399,11 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// Evicts the oldest entries from memory until `bytes_max` is met. Entries that are not durable stay, because the
+    /// Evicts the oldest entries, up to `upto`, from memory until `bytes_max` is met. Entries that are not durable stay, because the
     /// log storage could not return them.
-    pub(super) fn shrink_tail(&mut self, bytes_max: u64) {
+    pub(super) fn shrink_tail(&mut self, bytes_max: u64, upto: Index) {
         if bytes_max < self.tail.bytes() {
-            self.tail.shrink(bytes_max, self.stable);
+            self.tail.shrink(bytes_max, upto.min(self.stable));
         }
     }
 }

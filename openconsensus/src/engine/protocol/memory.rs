@@ -1,8 +1,8 @@
 //! The memory of an engine, of which a host may run thousands: releases what is unused, and prefetches what a write needs.
 
 use crate::engine::{Engine, Role};
-use crate::types::TypeConfig;
 use crate::types::prefetch::{Depth, prefetch};
+use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
     /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present peers have.
@@ -16,7 +16,18 @@ impl<C: TypeConfig> Engine<C> {
             }
             self.log.release_to(unneeded, self.snapshots.last.index);
         }
-        self.log.shrink_tail(self.config.tuning.tail_bytes_max);
+        self.log.shrink_tail(self.config.tuning.tail_bytes_max, Index::MAX);
+    }
+
+    /// The size of the entries in memory, if this node leads.
+    #[inline]
+    pub(crate) fn leader_cache_bytes(&self) -> u64 {
+        if matches!(self.role, Role::Leader(_)) { self.log.tail_bytes() } else { 0 }
+    }
+
+    /// Evicts the oldest entries beyond `bytes_max`, but none that the state machine has yet to get. Peers get them from the log.
+    pub(crate) fn shrink_cache(&mut self, bytes_max: u64) {
+        self.log.shrink_tail(bytes_max, self.log.dispatched());
     }
 
     /// Loads what the replication of a write uses into the CPU cache. It affects nothing but speed.

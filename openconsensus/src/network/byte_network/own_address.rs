@@ -84,7 +84,7 @@ impl<C: TypeConfig> OwnAddress<C> {
             .map_or_else(String::new, |listed| format!(", or at {listed:?} from the membership"));
         Some(format!(
             "it accepts calls but does not call back, so this node's own address may be wrong: check that this node serves at \
-             {:?}, which `ByteNetwork::new` was given{other}",
+             {:?}, which `ByteNetwork::new` was given{other}; if it does, the peer's log says why it does not respond",
             self.given
         ))
     }

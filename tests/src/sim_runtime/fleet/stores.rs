@@ -47,6 +47,8 @@ pub struct Contents<W: App> {
     pub keeps_sessions: bool,
     /// Whether new replicas flush their state, and build snapshots only for peers.
     pub is_stored_once: bool,
+    /// Whether the empty peers of new replicas start from a snapshot.
+    pub avoids_replay: bool,
     pub device: Device,
     /// New replicas call it with the schema of their build, before they apply entries.
     pub on_apply: Option<OnApply<W>>,
@@ -83,14 +85,31 @@ impl<W: App> Disk<W> {
     /// The stores of a group. Creates them for node `id` if there are none.
     pub fn replica(&self, group: GroupId, id: u64) -> Replica<W> {
         let faults = || StoreFaults::on(self.world.clone(), format!("group {group} node {id}"), id);
-        let Contents { replicas, is_witness, keeps_sessions, is_stored_once, device, on_apply, .. } =
-            &mut *self.lock();
+        let Contents {
+            replicas,
+            is_witness,
+            keeps_sessions,
+            is_stored_once,
+            avoids_replay,
+            device,
+            on_apply,
+            ..
+        } = &mut *self.lock();
         let (may_block, keeps_sessions, on_apply) = (self.may_block, *keeps_sessions, on_apply.clone());
-        let (is_stored_once, device) = (*is_stored_once, device.for_group(group));
+        let (is_stored_once, avoids_replay, device) =
+            (*is_stored_once, *avoids_replay, device.for_group(group));
         let new = || Replica {
             id,
             log: MemLog::new(),
-            count: Count { may_block, keeps_sessions, is_stored_once, device, on_apply, ..Count::default() },
+            count: Count {
+                may_block,
+                keeps_sessions,
+                is_stored_once,
+                avoids_replay,
+                device,
+                on_apply,
+                ..Count::default()
+            },
             witness: is_witness.then(|| Arc::new(MemWitnessStorage::<W>::default()) as _),
             log_faults: faults(),
             apply_faults: faults(),
@@ -180,6 +199,7 @@ pub struct Count<W: App> {
     may_block: bool,
     keeps_sessions: bool,
     is_stored_once: bool,
+    avoids_replay: bool,
     device: Device,
     on_apply: Option<OnApply<W>>,
     /// Whether `current_snapshot` hangs.
@@ -263,6 +283,10 @@ impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
             device.enter(StoreCall::Build).await;
             Ok(meta)
         })
+    }
+
+    fn avoids_replay(&self) -> bool {
+        self.avoids_replay
     }
 
     fn make_durable(&mut self) -> Option<BoxFuture<'static, io::Result<()>>> {

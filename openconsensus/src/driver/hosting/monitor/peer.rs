@@ -70,6 +70,7 @@ pub(super) struct Peer<C: TypeConfig> {
     /// Its latest accepted heartbeat.
     pub(super) heartbeat: Option<(HostIdentity, Instant)>,
     pub(super) fault: Option<HealthFault>,
+    pub(super) has_backlog: bool,
     pub(super) expected_store: StoreId,
     pub(super) foreign: Option<Foreign>,
     /// The next tick sends a heartbeat along the inbound route.
@@ -98,6 +99,7 @@ impl<C: TypeConfig> Peer<C> {
             links: 0,
             heartbeat: None,
             fault: None,
+            has_backlog: false,
             expected_store: StoreId::NONE,
             foreign: None,
             owes_response: false,

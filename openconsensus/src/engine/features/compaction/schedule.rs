@@ -34,7 +34,7 @@ impl<C: TypeConfig> Engine<C> {
         self.compaction.next_work = Threshold::NEVER;
         self.compaction.hold.is_limit_in_use = holds_entries || self.snapshots().building.is_some();
         let due = self.schedule_build(now);
-        if self.takes_build_turn(due.is_some_and(|due| due <= now)) {
+        if self.takes_build_turn(now, due.is_some_and(|due| due <= now)) {
             self.start_build(now);
             self.timers.stop(Timer::Snapshot);
         } else {

@@ -1,5 +1,7 @@
 //! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a snapshot may be built.
 
+use std::time::Instant;
+
 use crate::engine::Engine;
 use crate::types::TypeConfig;
 
@@ -52,17 +54,27 @@ impl<C: TypeConfig> Engine<C> {
         self.mark_dirty();
     }
 
-    /// Whether a build that `is_due` may begin. Otherwise it asks for a turn. A flush needs none, because the groups of one database
-    /// share it, and neither does the only snapshot that a peer could get.
-    pub(super) fn takes_build_turn(&mut self, is_due: bool) -> bool {
-        let turn = self.compaction.build_turn;
-        if turn == BuildTurn::Always {
+    #[inline]
+    pub(in crate::engine) fn has_build_turn(&self) -> bool {
+        matches!(self.compaction.build_turn, BuildTurn::Always | BuildTurn::Granted)
+    }
+
+    /// Whether the next build goes before those that only compact a log: a new peer waits for it, or no other snapshot can catch
+    /// a peer up.
+    pub(crate) fn peer_awaits_build(&self, now: Instant) -> bool {
+        self.lacks_first_snapshot(now) || self.snapshots().last.index < self.log().purged().index
+    }
+
+    /// Whether a build that `is_due` may begin. Otherwise it asks for a turn, as it does for an empty peer. A flush needs none,
+    /// because the groups of one database share it.
+    pub(super) fn takes_build_turn(&mut self, now: Instant, is_due: bool) -> bool {
+        if self.compaction.build_turn == BuildTurn::Always {
             return is_due;
         }
-        let is_exempt =
-            self.snapshots().is_on_demand() || self.snapshots().last.index < self.log().purged().index;
-        let waits = is_due && !is_exempt && turn != BuildTurn::Granted;
-        self.compaction.build_turn = if waits { BuildTurn::Awaited } else { BuildTurn::NotDue };
+        let waits = is_due && !self.snapshots().is_on_demand() && !self.has_build_turn();
+        let is_idle = self.snapshots().building.is_none() && self.snapshots().installing.is_none();
+        let is_awaited = waits || is_idle && self.lacks_first_snapshot(now);
+        self.compaction.build_turn = if is_awaited { BuildTurn::Awaited } else { BuildTurn::NotDue };
         is_due && !waits
     }
 }

@@ -54,6 +54,14 @@ impl<C: TypeConfig> Engine<C> {
         is_late.then(|| self.delay_fault(now)).flatten().filter(|fault| *fault == HealthFault::ApplyStalled)
     }
 
+    /// Whether committed entries have waited an election timeout for this node's stores, or it installs a snapshot.
+    #[inline]
+    pub(crate) fn has_backlog(&self, now: Instant) -> bool {
+        let backlog = self.policy.apply_delay().backlog();
+        backlog.is_some_and(|backlog| backlog.has_waited(now, millis(self.config().election_timeout_ms)))
+            || self.snapshots().installing.is_some()
+    }
+
     /// Whether a call that could stall with `fault` is in flight.
     pub(crate) fn awaits_store(&self, fault: HealthFault) -> bool {
         if fault == HealthFault::DiskStalled {

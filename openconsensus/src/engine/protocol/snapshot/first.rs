@@ -40,22 +40,31 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.starts_empty_peers = true;
     }
 
-    /// Builds the snapshot for which an empty peer waits, unless builds hang.
-    pub(in crate::engine::protocol) fn prepare_first_snapshots(&mut self, now: Instant) {
-        let (Role::Leader(leader), true) = (&self.role, self.snapshots.starts_empty_peers) else { return };
+    /// Whether an empty peer waits for a snapshot that has yet to be built.
+    pub(in crate::engine) fn lacks_first_snapshot(&self, now: Instant) -> bool {
+        let (Role::Leader(leader), true) = (&self.role, self.snapshots.starts_empty_peers) else {
+            return false;
+        };
         let stored = self.snapshots.stored().index;
         // A state that is stored once removes an unused snapshot, and would build one after another for a peer that is down.
         let patience_ms = 2 * self.config.election_timeout_ms_max();
-        if !leader
+        leader
             .peers
             .values()
-            .any(|peer| peer.first_snapshot.is_after(stored) && peer.is_alive_within(patience_ms, now))
-        {
+            .any(|it| it.first_snapshot.is_after(stored) && it.is_alive_within(patience_ms, now))
+    }
+
+    /// Builds the snapshot for which an empty peer waits, unless builds hang.
+    pub(in crate::engine::protocol) fn prepare_first_snapshots(&mut self, now: Instant) {
+        if !self.lacks_first_snapshot(now) {
             return;
         }
         if self.snapshots.is_stalled(now, &self.config) {
             self.settle_first_snapshots(Index::MAX);
-        } else if self.snapshots.building.is_none() && self.snapshots.installing.is_none() {
+        } else if self.snapshots.building.is_none()
+            && self.snapshots.installing.is_none()
+            && self.has_build_turn()
+        {
             self.begin_build(now, Vec::new(), false, false);
         }
     }

@@ -95,9 +95,96 @@ fn automatic_builds_take_turns_and_a_hung_one_loses_its_turn() {
             fleet.world.let_pass(TIMEOUT).await;
         }
         let has_built = || 0 < leaders[1].metrics().latest().snapshot.index;
-        fleet.world.let_pass(ms(tuning.snapshot_progress_timeout_ms) - 3 * TIMEOUT).await;
+        fleet.world.let_pass(ms(tuning.snapshot_install_timeout_ms) - 3 * TIMEOUT).await;
         assert!(!has_built());
         fleet.soon("the second build", has_built).await;
+    });
+}
+
+/// A snapshot call counts as hung after three progress timeouts, which keeps the tests short.
+fn impatient() -> Config {
+    Config { tuning: Tuning { snapshot_install_timeout_ms: 30_000, ..Tuning::default() }, ..defaults() }
+}
+
+/// Lets no `call` of `host` return until just before it would count as hung. Returns how many of those calls have begun.
+async fn long_calls(fleet: &Fleet, host: u64, call: StoreCall, begin: impl AsyncFn(u64)) -> usize {
+    let device = fleet.disks[&host].lock().device.clone();
+    for step in 0..280 {
+        device.set_trap(Arc::new(Mutex::new(Some(call))));
+        if step < 120 && step % 10 == 0 {
+            begin(step / 10 + 1).await;
+        }
+        fleet.world.let_pass(ms(95)).await;
+    }
+    device.set_trap(Arc::default());
+    (1..=12).filter(|group| device.hung(*group) == Some(call)).count()
+}
+
+#[test]
+fn long_installs_stay_within_the_limit_and_hung_ones_make_way() {
+    with(impatient(), async |fleet| {
+        let leaders = groups(fleet, 12, &[1]).await;
+        let add = async |group: u64| {
+            let leader = &leaders[group as usize - 1];
+            leader.write(1).await.unwrap();
+            leader.purge_log(leader.snapshot().await.unwrap().last.index).await.unwrap();
+            leader.add_learner(2, 0, None).await.unwrap();
+        };
+        assert_eq!(long_calls(fleet, 2, StoreCall::Install, add).await, 8);
+        let installed =
+            || (1..=12).filter(|group| fleet.replica(*group, 2).unwrap().count.get() == 1).count();
+        fleet.until(ms(10_000), TIMEOUT, "the other installs", &|| installed() == 4).await;
+    });
+}
+
+#[test]
+fn builds_for_new_members_take_turns_too() {
+    with(impatient(), async |fleet| {
+        fleet.disks[&1].lock().avoids_replay = true;
+        let leaders = groups(fleet, 12, &[1]).await;
+        let add = async |group: u64| {
+            let leader = &leaders[group as usize - 1];
+            leader.write(1).await.unwrap();
+            leader.add_learner(2, 0, None).await.unwrap();
+        };
+        assert_eq!(long_calls(fleet, 1, StoreCall::Build, add).await, 8);
+        let has_joined = || (1..=12).all(|group| fleet.replica(group, 2).unwrap().count.get() == 1);
+        fleet.until(ms(20_000), TIMEOUT, "all new members", &has_joined).await;
+    });
+}
+
+#[test]
+fn leaders_share_one_cache_for_a_slow_host() {
+    with(defaults(), async |fleet| {
+        let leaders = groups(fleet, 8, &[1, 2, 3]).await;
+        (1..=8).for_each(|group| fleet.replica(group, 3).unwrap().log_faults.slow_down(ms(900)));
+        let cached = || leaders.iter().map(|leader| leader.metrics().latest().tail_bytes).sum::<u64>();
+        for leader in &leaders {
+            leader.write_many(vec![MIB; 30]).await.unwrap();
+            // The first look refreshes the metrics.
+            cached();
+            fleet.world.let_pass(ms(20)).await;
+            assert!(cached() <= Tuning::default().tail_bytes_max + MIB, "{} MiB", cached() / MIB);
+        }
+        let has_caught_up = || (1..=8).all(|group| fleet.replica(group, 3).unwrap().count.get() == 30);
+        fleet.until(ms(120_000), TIMEOUT, "the catch-up", &has_caught_up).await;
+    });
+}
+
+#[test]
+fn hand_over_avoids_a_host_while_it_works_off_a_backlog_of_other_groups() {
+    with(defaults(), async |fleet| {
+        groups(fleet, 8, &[1, 2, 3]).await;
+        let busy = fleet.bootstrap(9, &[2, 3]).await;
+        *fleet.replica(9, 3).unwrap().count.byte_seconds.lock().unwrap() = Some((1.0, fleet.world.any()));
+        busy.write(4).await.unwrap();
+        fleet.world.let_pass(ms(2000)).await;
+        assert_eq!(fleet.host(1).peers()[&3].fault, None);
+        assert!(fleet.host(1).hand_over(4).await.is_empty());
+        assert_eq!(led_by(fleet, 3), 0);
+        fleet.world.let_pass(ms(4000)).await;
+        assert!(fleet.host(2).hand_over(4).await.is_empty());
+        assert_eq!([led_by(fleet, 1), led_by(fleet, 3)].map(|count| 4 <= count), [true; 2]);
     });
 }
 
