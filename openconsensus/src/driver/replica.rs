@@ -41,8 +41,9 @@ use crate::driver::stores::catch_up::CatchUp;
 use crate::driver::stores::log::LogWriter;
 use crate::driver::stores::machine::Machine;
 use crate::driver::write::load_control::Overload;
-use crate::driver::write::pending::Pending;
+use crate::driver::write::responders::Responder;
 use crate::driver::write::window::Window;
+use crate::engine::driving::pending::Pending;
 use crate::engine::{Effects, Engine, Input, Period, SnapshotId};
 use crate::error::Fatal;
 use crate::message::Message;
@@ -77,7 +78,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     requests: Requests<C>,
     /// Recent administrative calls, oldest first, each with the time at which to explain it.
     calls: VecDeque<(Instant, Call<C>)>,
-    pending: Pending<C>,
+    pending: Pending<Responder<C>>,
     /// Dropping a sender cancels the work on that snapshot.
     cancels: Vec<(SnapshotId, oneshot::Sender<()>)>,
     stages: Stages,
@@ -256,9 +257,7 @@ impl<C: TypeConfig> Replica<C> {
         self.call_stores(round)?;
         let build_deadline = self.update_shares(round);
         round.upcoming.step();
-        let committing_term = self.engine.leading_term().filter(|_| !self.engine.is_commit_blocked());
-        self.orphan_writes(round.now, committing_term);
-        self.drop_superseded_writes();
+        self.pending.review(&self.engine, round.now, &mut ());
         self.track_held_log(round.now);
         if self.peers.update(self.engine.membership_at()) {
             self.compare_newcomers();

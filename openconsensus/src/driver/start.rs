@@ -10,6 +10,7 @@ use futures::FutureExt;
 use super::shared::published::Published;
 use super::shared::task::spawn_boxed;
 use crate::config::ValidConfig;
+use crate::engine::driving::recovery::{check_ids, start_engine};
 use crate::engine::{Engine, Input, Recovered};
 use crate::error::StartError;
 use crate::message::Message;
@@ -21,8 +22,8 @@ use crate::storage::{LogState, RaftLogStorage, RaftStateMachine};
 use crate::types::{GroupId, TypeConfig};
 
 use super::hosting::host_context::HostContext;
-use super::recovery::recover::{corruption, load, recover, state_machine_error};
-use super::recovery::{log_sizes, lost_ids};
+use super::recovery::log_sizes;
+use super::recovery::recover::{load, recover, state_machine_error};
 use super::replica::Replica;
 use super::shared::log_hold::LogHold;
 use super::shared::missed_calls::MissedCalls;
@@ -145,7 +146,7 @@ async fn start<C: TypeConfig>(
     let state = load(&mut log).await?;
     let (recovered, snapshot_bytes, mut cached) =
         recover(id, &runtime, config.tuning.append_bytes_max, state, &mut log, &mut state_machine).await?;
-    check_ids(id, &recovered, network)?;
+    check_ids(&recovered, network.owner().as_ref())?;
     // A host warns once for all its nodes.
     if context.is_none() {
         warn_of_owners(id, &log, &state_machine, network);
@@ -160,12 +161,9 @@ async fn start<C: TypeConfig>(
     // In this order, a pause cannot put the estimate of log time ahead.
     let (wall, now) = (runtime.wall_clock(), runtime.now());
     let stored = log_state(&recovered);
-    let refusal =
-        if stored.hard_state.superseded_by.is_none() { corruption } else { StartError::HistoryConflict };
-    let mut engine = Engine::new(config.clone(), recovered, now).map_err(refusal)?;
+    let mut engine = start_engine(config.clone(), recovered, &sizes, now)?;
     let start_wait = context.is_none().then(|| config.start_wait(network.reconnect_delay()));
     begin_start_wait(id, &mut engine, now, start_wait);
-    engine.restore_log_sizes(&sizes);
     engine.restore_snapshot_size(snapshot_bytes);
     if flush.is_some() {
         engine.build_snapshots_on_demand();
@@ -287,18 +285,6 @@ fn report_start<C: TypeConfig>(recovered: &Recovered<C>, has_sessions: bool, has
              a wrapper fails to forward that method, and the state will be stored twice"
         );
     }
-}
-
-/// Checks the recovered membership against the ids of the node, its store and its network.
-fn check_ids<C: TypeConfig>(
-    id: C::NodeId,
-    recovered: &Recovered<C>,
-    network: &impl RaftNetwork<C>,
-) -> Result<(), StartError> {
-    let membership = &recovered.memberships.last().unwrap_or(&recovered.applied.membership).membership;
-    owner::check_store(id, recovered.hard_state.store, membership)?;
-    owner::check_network(id, network.owner().as_ref(), membership)?;
-    lost_ids::check(recovered)
 }
 
 fn log_state<C: TypeConfig>(recovered: &Recovered<C>) -> LogState<C> {

@@ -5,7 +5,6 @@ pub(super) mod applying;
 mod call_cost;
 mod load;
 pub(crate) mod load_control;
-pub(super) mod pending;
 pub(super) mod queue;
 pub(super) mod responders;
 pub(super) mod window;

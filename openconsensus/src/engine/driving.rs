@@ -1,14 +1,15 @@
-//! How to drive an engine: the order of effects, durability, completions and batching.
+//! How to drive an engine, and the parts that every driver needs.
 //!
 //! [`Raft`](crate::Raft) is the standard driver. Write your own to use an existing event loop, or to run many engines on one
-//! thread. `examples/embedded` in the repository runs three nodes that way, in virtual time. [`etcd`](super::etcd) maps the methods and messages
-//! of etcd/raft to this API.
+//! thread. `examples/embedded` in the repository is a whole server of that kind, with threads, sockets and files.
 //!
-//! Each iteration of a driver has three steps:
+//! A driver starts its engine with a [`Recovery`], and keeps its callers in [`Requests`]. Both are sans-I/O, and the standard driver
+//! decides with the same code. Each iteration then has four steps:
 //!
 //! 1. Pass **every pending event** to [`Engine::step`], with the current time.
 //! 2. Execute what [`Engine::take_effects`] returns, in field order.
-//! 3. Wait for the next event. At [`Engine::next_deadline`], step with [`Input::Timeout`].
+//! 3. Respond to the callers that [`Requests::take_outcomes`] returns.
+//! 4. Wait for the next event, at most until [`Engine::next_deadline`] and [`Requests::next_deadline`]. Then step with [`Input::Timeout`].
 //!
 //! **Time** is an argument, from any monotonic clock. An early [`Input::Timeout`] is harmless, so timers need no cancellation.
 //! Step received messages before the timeout, or a live leader may appear dead. If the state machine uses the timestamps of
@@ -28,10 +29,10 @@
 //! | field | action | completion |
 //! | --- | --- | --- |
 //! | [`write`](Effects::write) | submit it to the log storage, after all earlier writes | [`Input::Persisted`] or [`Input::StorageFailed`] |
-//! | [`messages`](Effects::messages) | send them now | [`Input::Receive`] at the peer; [`Input::Unreachable`] here if the peer is known to be down |
-//! | [`replies`](Effects::replies) | respond to the callers | none |
+//! | [`messages`](Effects::messages) | send them now, each to its [`Engine::address`] | [`Input::Receive`] at the peer; [`Input::Unreachable`] here if the peer is known to be down |
+//! | [`replies`](Effects::replies) | pass them to [`Requests::on_reply`] | none |
 //! | [`reads`](Effects::reads) | read old entries from a consistent view of the log | [`Input::LogRead`], with the entries that exist |
-//! | [`apply`](Effects::apply) | queue the entries for the state machine | [`Input::Applied`] |
+//! | [`apply`](Effects::apply) | queue the entries for the state machine | [`Requests::on_applied`] and [`Input::Applied`] |
 //! | [`snapshots`](Effects::snapshots) | add them to the same queue as `apply` | [`Input::SnapshotBuilt`], [`Input::SnapshotSent`], [`Input::SnapshotInstalled`], or a failure |
 //! | [`leadership`](Effects::leadership) | notify leadership subscribers | none |
 //! | [`state_changed`](Effects::state_changed) | publish [`Engine::metrics`], if needed | none |
@@ -54,12 +55,13 @@
 //!
 //! # Outcomes of writes and reads
 //!
-//! [`Reply::Appended`] gives the log id of the first command. A command has succeeded if the entry applied at its index has that
-//! term; with another term it will never be applied. [`ApplyBatch`](crate::ApplyBatch) pairs commands with their entries. Until
-//! then the outcome is unknown, even if the leader steps down; [`Raft`](crate::Raft) returns
-//! [`Unknown`](crate::WriteError::Unknown) after a timeout. [`Reply::NotLeader`] and [`Reply::Busy`] mean that nothing was appended.
+//! Register each request with [`Requests::write`] or [`Requests::add`]. Its caller gets exactly one [`Outcome`]: a write is applied, is
+//! never applied, or its outcome is unknown. That holds on a follower too, and whatever the order of the messages.
 //!
-//! Serve a read once the index in its [`Reply::ReadReady`] is applied.
+//! The replies alone do not tell that. [`Reply::Appended`] only gives the log id of the first command. A command has succeeded if the entry
+//! applied at its index has that term; with another term it will never be applied. On a follower, that entry may be applied before the reply
+//! arrives, or arrive within a snapshot. [`Reply::NotLeader`] and [`Reply::Busy`] mean that nothing was appended. A read may be served once the
+//! index in its [`Reply::ReadReady`] is applied.
 //!
 //! # Snapshots
 //!
@@ -67,7 +69,7 @@
 //!
 //! 1. On [`SnapshotEffect::Send`], send an [`InstallSnapshot`](crate::InstallSnapshot) with the effect's term and recipient, and
 //!    the bytes of the current snapshot.
-//! 2. The receiver keeps the bytes and steps with [`Input::InstallSnapshot`]. It installs them when its engine returns
+//! 2. The receiver keeps the bytes with [its caller](Requests::caller), and steps with [`Input::InstallSnapshot`]. It installs them when its engine returns
 //!    [`SnapshotEffect::Install`] for that request.
 //! 3. The receiver's [`Reply::InstallFinished`] becomes the sender's [`Input::SnapshotSent`]. Use `None` if no response arrives.
 //!
@@ -76,9 +78,19 @@
 //! [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] and [`Input::SnapshotInstalled`]. A failed installation must leave
 //! the state unchanged.
 //!
+//! # Recovery
+//!
+//! A crash can leave the state machine older than its snapshot, or the log shorter than an installed snapshot. At every start, describe the
+//! stores to [`Recovery::plan`], make the repairs that it names, and call [`Recovery::start`]. It rejects stores that have lost data.
+//!
+//! The plan reads the whole log. To avoid that, make those two repairs yourself: restore the snapshot, and reset the log to start after it. Then
+//! fill in [`Recovered`] from an index, and pass it to [`Engine::new`]. Also call [`Engine::restore_log_sizes`], or a node that restarts often
+//! never reaches its snapshot threshold in bytes.
+//!
 //! # Store id and seed
 //!
-//! The engine has no source of randomness, and **safety depends on two random values** from the driver:
+//! The engine has no source of randomness, and **safety depends on two random values**. [`Recovery::plan`] draws both from the
+//! source that you pass. A driver that calls [`Engine::new`] must supply them:
 //!
 //! | value | duty | otherwise |
 //! | --- | --- | --- |
@@ -87,23 +99,13 @@
 //!
 //! Draw the cluster id of [`Input::Initialize`] at random too. A simulation may take all three from a seeded generator.
 //!
-//! # Recovery
-//!
-//! Pass the stored state to [`Engine::new`] ([`Recovered`], [`Recovered::with_log`]), which rejects an inconsistent one. The driver
-//! makes two repairs first:
-//!
-//! * If the state machine is older than its snapshot, restore the snapshot.
-//! * If the log ends before the snapshot (a crash between installation and purge), reset the log to start after the snapshot.
-//!
-//! Then call [`Engine::restore_log_sizes`], or a node that restarts often never reaches its snapshot threshold in bytes.
-//!
 //! # Other duties of the driver
 //!
 //! * Admission limits and their timeouts. The engine ignores these settings of [`Config`](crate::Config):
 //!   `command_bytes_max`, `receive_bytes_max`, `write_outcome_timeout_ms`, `metrics_interval_ms`,
 //!   `load_control`, `follower_batching_ms`, `compare_interval_ms`,
 //!   `snapshot_progress_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
-//!   `snapshot_bytes_per_second_max`. The driver also bounds how long a read waits for the state machine, and
+//!   `snapshot_bytes_per_second_max`. Of these, [`Requests`] observes the timeout for the outcome of a write. The driver also bounds
 //!   how long a peer may take to install a snapshot.
 //! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety needs no clock.
 //! * Keeping bulk data from delaying heartbeats, as a [`RaftNetwork`](crate::RaftNetwork) does.
@@ -118,15 +120,16 @@
 //! use std::hash::{BuildHasher, RandomState};
 //! use std::time::Instant;
 //!
-//! use openconsensus::engine::{Effects, Engine, Input, Recovered, Reply, RequestId};
-//! use openconsensus::{ClusterId, Config, HardState, Payload, StoreId, TypeConfig};
+//! use openconsensus::engine::driving::{Outcome, Recovery, Requests, Stored};
+//! use openconsensus::engine::{Effects, Engine, Input, LogWrite, Reply};
+//! use openconsensus::{ClusterId, Config, Entries, TypeConfig};
 //!
 //! #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 //! struct App;
 //!
 //! impl TypeConfig for App {
 //!     type Command = &'static str;
-//!     type Response = ();
+//!     type Response = usize;
 //!     type NodeId = u64;
 //!     type Node = ();
 //!
@@ -135,32 +138,43 @@
 //!     }
 //! }
 //!
+//! fn store(_write: &LogWrite<App>) {
+//!     // Real storage would execute its parts, and fsync.
+//! }
+//!
 //! struct Node {
 //!     engine: Engine<App>,
-//!     log: Vec<String>,
-//!     state: Vec<&'static str>,
-//!     replies: Vec<Reply<App>>,
+//!     /// Each caller is a name.
+//!     requests: Requests<App, &'static str>,
+//!     list: Vec<&'static str>,
 //! }
 //!
 //! impl Node {
-//!     /// Executes effects until there are none.
-//!     fn settle(&mut self, now: Instant) {
+//!     /// Steps the engine, and executes effects until there are none.
+//!     fn step(&mut self, now: Instant, input: Input<App>) -> Vec<(&'static str, Outcome<App>)> {
+//!         self.engine.step(now, input);
 //!         loop {
 //!             let effects = self.engine.take_effects(now);
 //!             if effects.is_empty() {
-//!                 return;
+//!                 return self.requests.take_outcomes(&self.engine, now);
 //!             }
 //!             let Effects { write, messages, replies, apply, .. } = effects;
 //!             if let Some(write) = write {
-//!                 self.log.extend(write.append.iter().map(|entry| entry.log_id.to_string()));
-//!                 // Real storage would fsync here.
+//!                 store(&write);
 //!                 self.engine.step(now, Input::Persisted { write: write.id });
 //!             }
 //!             assert!(messages.is_empty(), "there are no peers");
-//!             self.replies.extend(replies.into_iter().map(|(_request, reply)| reply));
+//!             for (request, reply) in replies {
+//!                 self.requests.on_reply(&self.engine, now, request, reply);
+//!             }
 //!             if let Some(apply) = apply {
 //!                 let last = apply.entries.last().expect("the entries are still in memory");
-//!                 self.state.extend(apply.entries.iter().filter_map(|entry| entry.payload.command().copied()));
+//!                 let mut lengths = Vec::new();
+//!                 for item in apply.entries.iter().filter_map(|entry| entry.payload.command()) {
+//!                     self.list.push(item);
+//!                     lengths.push(self.list.len());
+//!                 }
+//!                 self.requests.on_applied(&self.engine, &apply.entries, lengths);
 //!                 self.engine.step(now, Input::Applied { last });
 //!             }
 //!         }
@@ -174,30 +188,38 @@
 //! }
 //!
 //! let mut now = Instant::now();
-//! // Only an empty store gets an id. Real storage would fsync it here, and load it at every later start.
-//! let hard_state = HardState { store: StoreId::new(random_bits()), ..HardState::default() };
-//! let seed = random_bits() as u64;
-//! let recovered = Recovered { hard_state, ..Recovered::empty(1, seed) };
-//! let engine = Engine::new(Config::default().validate()?, recovered, now)?;
-//! let mut node = Node { engine, log: vec![], state: vec![], replies: vec![] };
+//! let recovery = Recovery::plan(1, Stored::default(), |_range| Ok(Entries::empty()), random_bits)?;
+//! assert!(!recovery.restores_snapshot(), "there is none");
+//! recovery.write().into_iter().for_each(store);
+//! let engine = recovery.start(Config::default().validate()?, now)?;
+//! let mut node = Node { engine, requests: Requests::default(), list: vec![] };
 //!
-//! let (request, cluster) = (RequestId(1), ClusterId::new(random_bits()));
-//! node.engine.step(now, Input::Initialize { request, cluster, nodes: [(1, ())].into() });
-//! node.settle(now);
+//! let (request, cluster) = (node.requests.add("operator"), ClusterId::new(random_bits()));
+//! let mut outcomes = node.step(now, Input::Initialize { request, cluster, nodes: [(1, ())].into() });
 //! while node.engine.leader() != Some(1) {
 //!     // Advance virtual time.
 //!     now = node.engine.next_deadline().expect("an election is due");
-//!     node.engine.step(now, Input::Timeout);
-//!     node.settle(now);
+//!     outcomes.extend(node.step(now, Input::Timeout));
 //! }
-//! node.engine.step(now, Input::Write { request: RequestId(2), commands: vec!["milk", "tea"].into() });
-//! node.settle(now);
+//! assert!(matches!(outcomes[..], [("operator", Outcome::Reply(Reply::Initialized))]));
 //!
-//! assert!(matches!(&node.replies[..], [Reply::Initialized, Reply::Appended { first }] if first.index == 3));
-//! assert_eq!(node.state, ["milk", "tea"]);
-//! assert_eq!(node.log, ["1(t1)", "2(t2)", "3(t2)", "4(t2)"]);
+//! let write = node.requests.write(vec!["milk", "tea"], ["Ann", "Bob"]);
+//! assert!(matches!(
+//!     node.step(now, write)[..],
+//!     [("Ann", Outcome::Applied { response: 1, .. }), ("Bob", Outcome::Applied { response: 2, .. })]
+//! ));
+//! assert_eq!(node.list, ["milk", "tea"]);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+
+pub(crate) mod foreign_snapshot;
+mod lost_ids;
+pub(crate) mod pending;
+pub(crate) mod recovery;
+mod requests;
+
+pub use recovery::{Recovery, Stored};
+pub use requests::{Outcome, Requests};
 
 #[cfg(doc)]
 use super::{Effects, Engine, Input, LogWrite, Recovered, Reply, SnapshotEffect};
@@ -249,7 +271,9 @@ mod tests {
         engine += source("config.rs").split_once("\nimpl Config {").expect("it has methods").1;
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine")];
         while let Some(path) = paths.pop() {
-            if path.is_dir() {
+            if path.ends_with("driving") {
+                // These parts belong to the driver.
+            } else if path.is_dir() {
                 paths.extend(std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
             } else if !path.ends_with("tests.rs") {
                 engine += &std::fs::read_to_string(path).unwrap();

@@ -30,8 +30,7 @@ pub struct SnapshotId(pub u64);
 /// No field waits for `write` to complete. The engine withholds whatever depends on it until
 /// [`Input::Persisted`](super::Input::Persisted).
 ///
-/// No effect creates the store id. The driver must [draw and save it, and draw a seed](super::driving#store-id-and-seed), before it
-/// starts the engine. Without them, a lost disk or a restart can lose acknowledged writes.
+/// No effect creates the store id. [`Recovery`](super::driving::Recovery) does, before the engine starts.
 #[doc(alias = "Ready")]
 #[derive(Clone, Debug)]
 pub struct Effects<C: TypeConfig> {
@@ -164,7 +163,8 @@ pub enum SnapshotEffect<C: TypeConfig> {
 #[non_exhaustive]
 pub enum Reply<C: TypeConfig> {
     /// The leader has appended the commands of a `Write`, consecutively from `first`. A command has succeeded if the entry
-    /// applied at its index has the same term. With another term it will never be applied.
+    /// applied at its index has the same term. With another term it will never be applied. On a follower, that entry may have been
+    /// applied already. [`Requests`](super::driving::Requests) tells the outcome.
     Appended {
         /// The entry of the first command.
         first: LogId,

@@ -1,24 +1,23 @@
-//! Recovers a node's state from its stores, and rejects stores that contradict each other.
-//!
-//! The log and the state machine are not written atomically, so either may be ahead after a crash. Recovery repairs the
-//! states that a crash can produce. Any other mismatch means that data was lost, and a node that has lost data must not
-//! vote.
+//! Reads a node's stores at its start, and makes the repairs that the engine's [`Recovery`](crate::engine::driving::Recovery) decides.
 
 use std::io;
 use std::ops::Range;
 
 use anyerror::AnyError;
 
-use crate::driver::stores::catch_up::is_corruption;
+use crate::driver::stores::catch_up::{self, is_corruption};
 use crate::engine::Recovered;
+use crate::engine::driving::foreign_snapshot;
+use crate::engine::driving::recovery::{
+    check_kind, check_last, index_to_compare, is_ahead_of_state, log_repair, missing, unreadable,
+};
+pub(crate) use crate::engine::driving::recovery::{corruption, incompatible};
 use crate::entries::Entries;
 use crate::error::StartError;
 use crate::runtime::AsyncRuntime;
 use crate::storage::{AppliedState, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use crate::sync::clock::Clock;
-use crate::types::{Index, LogId, LogTime, MembershipAt, Payload, StoreId, TypeConfig};
-
-use super::foreign_snapshot;
+use crate::types::{Index, LogId, LogTime, MembershipAt, Payload, TypeConfig};
 
 /// Loads and validates the log's state. Must be the first call of the log storage.
 pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Result<LogState<C>, StartError> {
@@ -42,36 +41,27 @@ where
     L: RaftLogStorage<C>,
     S: RaftStateMachine<C>,
 {
-    let is_new = state == LogState::default();
-    if !is_new {
-        check_kind(state.hard_state.store, state_machine.is_witness())?;
-    }
+    let is_witness = state_machine.is_witness();
+    check_kind(&state, is_witness)?;
     let mut reader = CachingReader::new(log.reader(), &state).await?;
     let (applied, snapshot, snapshot_bytes) =
         recover_state_machine(state_machine, &mut reader, &state).await?;
-    if applied.last_applied.index < state.purged.index {
-        return Err(corruption(format!(
-            "the state machine has applied entries up to {} and the log begins after {}: the entries between are lost, \
-             and the latest snapshot ends with {snapshot}",
-            applied.last_applied, state.purged
-        )));
-    }
-    if applied.first_hard_state(id, &state).is_none()
-        && let Some(contradiction) = state.stale_hard_state(applied.last_applied)
-    {
-        if is_new && applied.membership.membership.is_empty() {
-            return Err(StartError::NotImported { applied: applied.last_applied });
+    let in_log = match index_to_compare(&state, &applied) {
+        Some(index) => Some(entry_at(&mut reader, index).await?),
+        None => None,
+    };
+    let draw = || runtime.random_bits();
+    if let Some(write) = log_repair(id, &mut state, &applied, snapshot, in_log, is_witness, draw)? {
+        if let Some(hard_state) = write.hard_state {
+            log.save_hard_state(hard_state).await.map_err(log_error("saving the store id"))?;
         }
-        return Err(corruption(contradiction));
-    }
-    if join_log_with_state(log, &mut reader, &mut state, applied.last_applied, snapshot).await? {
+        if let Some(from) = write.truncate {
+            log.truncate(from).await.map_err(log_error("purging the log up to a snapshot"))?;
+        }
+        if let Some(upto) = write.purge {
+            log.purge(upto).await.map_err(log_error("purging the log up to a snapshot"))?;
+        }
         reader.entries = Entries::empty();
-    }
-    if is_new || state.hard_state.store.is_none() && state.last == LogId::ZERO {
-        // The store id must be durable before any peer learns it, so that it survives a crash.
-        let new_id = if state_machine.is_witness() { StoreId::of_witness } else { StoreId::new };
-        state.hard_state.store = new_id(runtime.random_bits());
-        log.save_hard_state(state.hard_state).await.map_err(log_error("saving the store id"))?;
     }
     let LogState { hard_state, purged, last } = state;
     let time = if purged.index == last.index { applied.time } else { time_of(&mut reader, last).await? };
@@ -93,19 +83,6 @@ where
         is_on_host: false,
     };
     Ok((recovered, snapshot_bytes, reader))
-}
-
-/// A node stays a witness or a full replica for as long as its store exists.
-fn check_kind(store: StoreId, is_witness: bool) -> Result<(), StartError> {
-    let kind = |is_witness| if is_witness { "a witness" } else { "a full replica" };
-    if store.is_witness() == is_witness {
-        return Ok(());
-    }
-    Err(StartError::Incompatible(format!(
-        "the log belongs to {}, but the node is started as {}; to change its kind, replace it with a new node",
-        kind(store.is_witness()),
-        kind(is_witness)
-    )))
 }
 
 /// How much of the start of the log recovery caches.
@@ -185,15 +162,7 @@ where
         return Ok((applied, LogId::ZERO, None));
     };
     let meta = snapshot.meta.clone();
-    foreign_snapshot::check(&meta, &applied, log.hard_state.store)?;
-    if meta.last.index == applied.last_applied.index && meta.last != applied.last_applied {
-        return Err(corruption(format!(
-            "the state machine has applied entries up to {}, but its snapshot ends with {}: one of them is of another \
-             cluster or not committed",
-            applied.last_applied, meta.last
-        )));
-    }
-    if meta.last.index <= applied.last_applied.index {
+    if !is_ahead_of_state(&meta, &applied, log)? {
         // A snapshot from before the start of the log is never sent.
         let is_in_log = (log.purged.index..log.last.index).contains(&meta.last.index);
         if is_in_log && meta.membership.membership.cluster() != applied.membership.membership.cluster() {
@@ -240,55 +209,6 @@ fn without_snapshot<C: TypeConfig>(
     })
 }
 
-/// Ensures that the log continues from the applied state. Returns whether the log was changed.
-///
-/// A crash between installing a snapshot and clearing the log leaves a log that ends before the snapshot, or that has a
-/// conflicting, uncommitted entry at its index. The snapshot then wins, and the log is reset to start after it. Without
-/// a snapshot at exactly the applied entry, the mismatch means that the log has lost entries.
-async fn join_log_with_state<C, L>(
-    log: &mut L,
-    reader: &mut impl RaftLogReader<C>,
-    state: &mut LogState<C>,
-    applied: LogId,
-    snapshot: LogId,
-) -> Result<bool, StartError>
-where
-    C: TypeConfig,
-    L: RaftLogStorage<C>,
-{
-    let in_log = if applied.index == state.purged.index {
-        Some(state.purged)
-    } else if applied.index <= state.last.index {
-        Some(entry_at(reader, applied.index).await?)
-    } else {
-        None
-    };
-    if in_log == Some(applied) {
-        return Ok(false);
-    }
-    let can_reset = applied == snapshot && state.purged.index < applied.index;
-    if !can_reset {
-        return Err(corruption(match in_log {
-            Some(entry) => format!(
-                "the state machine has applied entry {applied}, but the log has {entry} in its place and no snapshot \
-                 ends there (the latest ends with {snapshot})"
-            ),
-            None => format!(
-                "the state machine has applied entries up to {applied}, but the log ends with {} and no snapshot ends \
-                 with {applied} (the latest ends with {snapshot}): acknowledged entries are lost from the log",
-                state.last
-            ),
-        }));
-    }
-    if in_log.is_some() {
-        log.truncate(applied.index).await.map_err(log_error("purging the log up to a snapshot"))?;
-    }
-    log.purge(applied).await.map_err(log_error("purging the log up to a snapshot"))?;
-    state.purged = applied;
-    state.last = applied;
-    Ok(true)
-}
-
 /// Returns the log time of the last entry, and checks that its log id is `last`.
 async fn time_of<C, D>(reader: &mut D, last: LogId) -> Result<LogTime, StartError>
 where
@@ -296,12 +216,8 @@ where
     D: RaftLogReader<C>,
 {
     let entries = read(reader, last.index..last.index + 1, 0).await?;
-    match entries.first() {
-        Some(found) if found != last => Err(corruption(format!(
-            "the log reports {last} as its last entry, but its reader returns {found}"
-        ))),
-        _ => Ok(entries.time()),
-    }
+    entries.first().map_or(Ok(()), |found| check_last(last, found))?;
+    Ok(entries.time())
 }
 
 /// Finds the first entry of each term after `purged` by bisection. Terms never decrease, so a range whose ends have the
@@ -389,40 +305,8 @@ where
     D: RaftLogReader<C>,
 {
     let start = range.start;
-    let entries: Entries<C> =
-        crate::driver::stores::catch_up::read(reader, range, bytes_max).await.map_err(|error| {
-            incompatible("the log", &error).unwrap_or_else(|| match error.kind() {
-                // The data is corrupt, or the reader returned the wrong entries. A store without checksums also says so of a decoder's bug.
-                io::ErrorKind::InvalidData => StartError::Damaged(format!(
-                    "{error}. If other nodes fail at the same entry, keep all data and correct the codec. Otherwise do not start this \
-                     node on these stores again. {REPLACE}"
-                )),
-                _ => StartError::LogStorage(AnyError::new(&error)),
-            })
-        })?;
+    let entries = catch_up::read(reader, range, bytes_max).await.map_err(|error| unreadable(&error))?;
     if entries.is_empty() { Err(missing(start)) } else { Ok(entries) }
-}
-
-/// The remedy for corrupt stores, which may still hold the only copy of some entries.
-const REPLACE: &str = "Keep them. Only while the other nodes have a quorum, move them aside and replace the node, under a new id and \
-                       with empty stores, or remove it and add it again with empty stores";
-
-fn missing(index: Index) -> StartError {
-    corruption(format!(
-        "entry {index} is missing from the log, although entries before and after it are stored"
-    ))
-}
-
-/// [`StartError::Damaged`], with the remedy appended.
-pub(crate) fn corruption(what: String) -> StartError {
-    StartError::Damaged(format!("{what}. Do not start this node on these stores again. {REPLACE}"))
-}
-
-/// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating system error
-/// of the same kind does not count: it means that the file system lacks a call.
-fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
-    let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
-    is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))
 }
 
 pub(crate) fn log_error(what: &'static str) -> impl Fn(io::Error) -> StartError {

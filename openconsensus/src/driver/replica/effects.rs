@@ -1,6 +1,6 @@
 //! Executes the effects of a replica's engine.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::driver::round::Round;
 use crate::driver::stores::applier::Committed;
@@ -8,7 +8,7 @@ use crate::driver::write::responders::count_commands;
 use crate::engine::Reply;
 use crate::error::{ChangeMembershipError, InitializeError};
 use crate::message::Body;
-use crate::types::{LogId, Term, TypeConfig};
+use crate::types::{LogId, TypeConfig};
 
 use super::Replica;
 use super::peers::explain;
@@ -113,28 +113,8 @@ impl<C: TypeConfig> Replica<C> {
                     LogId::new(first.term, first.index + count - 1),
                     count,
                 );
-                self.orphan_writes(now, Some(first.term));
-                self.pending.appended(first, responders);
-            } else {
-                self.pending.appended_elsewhere(first, responders, now + read_timeout);
             }
-        }
-    }
-
-    /// Starts the outcome timeout of the writes that this node appended in a term other than `leading`.
-    #[inline]
-    pub(super) fn orphan_writes(&mut self, now: Instant, leading: Option<Term>) {
-        if self.pending.has_other_than(leading) {
-            let timeout = Duration::from_millis(self.engine.config().tuning.write_outcome_timeout_ms);
-            self.pending.keep_only(leading, now + timeout);
-        }
-    }
-
-    /// Fails the writes that a former leader has lost. The log may not reach their indexes before their deadlines.
-    #[inline]
-    pub(super) fn drop_superseded_writes(&mut self) {
-        if let Some(entry) = self.pending.oldest_term().and_then(|term| self.engine.superseded_entry(term)) {
-            self.pending.superseded(entry);
+            self.pending.on_appended(&self.engine, now, first, responders, &mut ());
         }
     }
 }

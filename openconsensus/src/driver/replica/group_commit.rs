@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::driver::write::responders::Responder;
+use crate::engine::driving::pending::Run;
 use crate::types::{Index, TypeConfig};
 
 use super::Replica;
@@ -126,7 +127,7 @@ impl<C: TypeConfig> Replica<C> {
         // A forwarded write is never held, so the batch would wait for the hold and then for that write's fsync.
         let has_other_entries = state.last != self.engine.last().index;
         // A caller that returns at the commit would wait for the apply after all.
-        if has_other_entries || responders.iter().any(Responder::returns_at_commit) {
+        if has_other_entries || responders.iter().any(Responder::awaits_commit) {
             state.trials.back_off(now);
         }
     }

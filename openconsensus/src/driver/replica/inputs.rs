@@ -197,7 +197,7 @@ impl<C: TypeConfig> Replica<C> {
                 Event::SchemaReport(report) => self.on_schema_report(now, *report),
                 Event::Compare(call) => self.on_compare_call(*call),
                 Event::ClearDivergence(reply) => self.clear_divergence(now, reply),
-                Event::Superseded { entry } => self.pending.superseded(entry),
+                Event::Superseded { entry } => self.pending.superseded(entry, &mut ()),
                 Event::OpenSnapshot(reader, user) => self.machine.push(Work::OpenSnapshot(reader, user)),
                 Event::CheckLog(reply) => self.log.end_install(reply),
                 Event::KeepSnapshot => self.engine.keep_snapshot(),
@@ -254,7 +254,7 @@ impl<C: TypeConfig> Replica<C> {
         if is_installed {
             self.log.save_hard_state_again();
             let last = self.engine.applied().index;
-            self.pending.covered_by_snapshot(last);
+            self.pending.covered_by_snapshot(&self.engine, last, &mut ());
             self.requests.applied(round.now, last, &mut round.times);
         }
     }

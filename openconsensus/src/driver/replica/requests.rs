@@ -9,6 +9,7 @@ use tracing::field::Empty;
 
 use crate::driver::shared::event::{Reader, Request};
 use crate::driver::write::responders::{Responders, count_commands};
+use crate::engine::driving::pending::write_error;
 use crate::engine::{Input, Reply, RequestId};
 use crate::error::{ReadError, WriteError};
 use crate::monitoring::metrics::{Recorder, record};
@@ -172,23 +173,7 @@ impl<C: TypeConfig> Requests<C> {
             (Requester::Write(responders, since), Reply::Appended { first }) => {
                 return Some(Appended { first, responders, since });
             }
-            (Requester::Write(responders, _), Reply::NotLeader { leader }) => {
-                fail_writes(responders, &WriteError::NotLeader { leader });
-            }
-            (Requester::Write(responders, _), Reply::Busy { bytes, limit }) => {
-                fail_writes(responders, &WriteError::Busy { bytes, limit });
-            }
-            (Requester::Write(responders, _), Reply::Outdated { term, last }) => {
-                fail_writes(responders, &WriteError::Outdated { term, last });
-            }
-            (Requester::Write(responders, _), Reply::SchemaUnsupported { version, reason }) => {
-                fail_writes(responders, &WriteError::SchemaUnsupported { version, reason });
-            }
-            (Requester::Write(responders, _), Reply::ZonesUnavailable { reason }) => {
-                fail_writes(responders, &WriteError::ZonesUnavailable { reason });
-            }
-            // Dropping a responder reports `Unknown`.
-            (Requester::Write(responders, _), Reply::WriteUnanswered) => drop(responders),
+            (Requester::Write(responders, _), reply) => fail_writes(responders, &write_error(reply)),
             (Requester::Read(readers), Reply::ReadReady { index }) if index <= self.applied => {
                 self.serve(readers, now, times);
             }

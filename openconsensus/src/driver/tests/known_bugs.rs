@@ -114,7 +114,7 @@ fn write_never_gets_response_of_another_entry() {
 ///
 /// A deposed leader lagged and received a snapshot that covered the index that a client waited for. That index was then
 /// neither applied nor truncated, so the client waited forever, or the next entry searched for a client that had been
-/// purged. Here a snapshot fails exactly the writes that it covers, as `Unknown`.
+/// purged. Here a snapshot fails exactly the writes that it covers. It names only its own last entry, so the others are `Unknown`.
 #[test]
 fn write_covered_by_snapshot_does_not_hang() {
     let node = Node::leader_of_three(Config::default());
@@ -125,7 +125,8 @@ fn write_covered_by_snapshot_does_not_hang() {
     assert_eq!(response.installed, Some(covered));
     for (write, index) in writes.iter_mut().zip(metrics.last.index + 1..=covered) {
         let log_id = LogId::new(metrics.term, index);
-        assert_eq!(node.runtime.run_until(write.as_mut()), Some(Err(WriteError::Unknown { log_id })));
+        let error = if index < covered { WriteError::Unknown { log_id } } else { WriteError::Dropped };
+        assert_eq!(node.runtime.run_until(write.as_mut()), Some(Err(error)));
     }
     // The other writes are resolved when their indexes are applied.
     let prev = LogId::new(metrics.term + 1, covered);

@@ -11,6 +11,7 @@ use std::time::Instant;
 use futures::channel::oneshot;
 use smallvec::SmallVec;
 
+use crate::engine::driving::pending::{Fate, Run, Runs, resolve_applied};
 use crate::entries::Entries;
 use crate::error::WriteError;
 use crate::sync::lock;
@@ -25,8 +26,8 @@ pub(crate) const CALLERS_PER_ARRAY_MAX: usize = 64;
 /// The result of one command. The error is boxed because it is large and rare.
 pub(crate) type Outcome<C> = Result<<C as TypeConfig>::Response, Box<WriteError<C>>>;
 
-/// The responders of one batch, in order. A single one is inline.
-pub(crate) type Responders<C> = SmallVec<Responder<C>, 1>;
+/// The responders of one batch, in order.
+pub(crate) type Responders<C> = Runs<Responder<C>>;
 
 pub(crate) fn count_commands<C: TypeConfig>(responders: &Responders<C>) -> u64 {
     responders.iter().map(|responder| responder.count() as u64).sum()
@@ -96,10 +97,6 @@ impl<C: TypeConfig> Responder<C> {
         (Self { array, slots: 0..count, entry: LogId::ZERO, bytes: 0, on_commit: None }, handle)
     }
 
-    pub(crate) fn returns_at_commit(&self) -> bool {
-        self.on_commit.is_some()
-    }
-
     /// Adds another caller's command, if `seq` directly follows this run and the slot array is not full.
     pub(crate) fn join(&mut self, seq: u64, since: Instant) -> Option<ResponseHandle<C>> {
         let slot = self.slots.end;
@@ -115,40 +112,9 @@ impl<C: TypeConfig> Responder<C> {
         self.array.seq + self.slots.start as u64
     }
 
-    /// The number of commands that have no outcome yet.
-    pub(crate) fn count(&self) -> usize {
-        self.slots.len()
-    }
-
-    /// Whether any command has no outcome yet.
-    pub(crate) fn is_pending(&self) -> bool {
-        !self.slots.is_empty()
-    }
-
-    /// The log id of the first remaining command.
-    pub(crate) fn entry(&self) -> LogId {
-        self.entry
-    }
-
-    /// One past the log index of the last command.
-    pub(crate) fn end(&self) -> Index {
-        self.entry.index + self.count() as u64
-    }
-
     /// Records the bytes that were charged when the commands left the queue. Responding releases them.
     pub(crate) fn set_in_flight(&mut self, bytes: u64) {
         self.bytes = bytes;
-    }
-
-    /// Records that the commands were appended, starting at `entry`.
-    pub(crate) fn set_appended(&mut self, entry: LogId) {
-        self.entry = entry;
-    }
-
-    /// Releases the in-flight bytes early, once this node no longer replicates the commands.
-    pub(crate) fn release_capacity(&mut self) {
-        let bytes = std::mem::take(&mut self.bytes);
-        self.release(self.count(), bytes);
     }
 
     /// Releases the first `count` commands. A batch may be released in parts, and counts with the first.
@@ -156,18 +122,6 @@ impl<C: TypeConfig> Responder<C> {
         let calls_before = |slot: usize| self.array.mode.calls(slot as u64);
         let calls = calls_before(self.slots.start + count) - calls_before(self.slots.start);
         self.array.queue.release(count, calls, bytes);
-    }
-
-    /// Keeps the first `count` commands and returns a responder for the others.
-    pub(crate) fn split_off(&mut self, count: usize) -> Self {
-        let at = self.slots.start + count;
-        let bytes = self.bytes - self.prefix_bytes(count);
-        let entry = if self.entry == LogId::ZERO { self.entry } else { self.entry_at_offset(count) };
-        let tail =
-            Self { array: self.array.clone(), slots: at..self.slots.end, entry, bytes, on_commit: None };
-        self.slots.end = at;
-        self.bytes -= bytes;
-        tail
     }
 
     fn entry_at_offset(&self, count: usize) -> LogId {
@@ -212,14 +166,69 @@ impl<C: TypeConfig> Responder<C> {
     }
 }
 
+impl<C: TypeConfig> Run for Responder<C> {
+    type Sink = ();
+
+    fn entry(&self) -> LogId {
+        self.entry
+    }
+
+    fn count(&self) -> usize {
+        self.slots.len()
+    }
+
+    fn set_appended(&mut self, entry: LogId) {
+        self.entry = entry;
+    }
+
+    fn split_off(&mut self, count: usize) -> Self {
+        let at = self.slots.start + count;
+        let bytes = self.bytes - self.prefix_bytes(count);
+        let entry = if self.entry == LogId::ZERO { self.entry } else { self.entry_at_offset(count) };
+        let tail =
+            Self { array: self.array.clone(), slots: at..self.slots.end, entry, bytes, on_commit: None };
+        self.slots.end = at;
+        self.bytes -= bytes;
+        tail
+    }
+
+    fn conclude(&mut self, count: usize, fate: Fate, (): &mut ()) {
+        let LogId { term, index } = self.entry;
+        if fate == Fate::Committed {
+            self.on_committed();
+        }
+        let error = |slot| match fate {
+            Fate::Dropped => WriteError::Dropped,
+            // The commands' log ids, if they have any, are unknown.
+            Fate::Unknown if term == 0 => WriteError::Unknown { log_id: LogId::ZERO },
+            // The response of the state machine is lost.
+            Fate::Committed | Fate::Unknown => WriteError::Unknown { log_id: LogId::new(term, index + slot) },
+        };
+        self.respond(count, (0..).map(|slot| Err(Box::new(error(slot)))));
+    }
+
+    /// Releases the in-flight bytes early.
+    fn on_orphaned(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        self.release(self.count(), bytes);
+    }
+
+    fn awaits_commit(&self) -> bool {
+        self.on_commit.is_some()
+    }
+
+    fn on_committed(&mut self) {
+        if let Some(caller) = self.on_commit.take() {
+            // The caller may have been cancelled.
+            let _ = caller.send(self.entry);
+        }
+    }
+}
+
 impl<C: TypeConfig> Drop for Responder<C> {
     fn drop(&mut self) {
         if !self.slots.is_empty() {
-            let LogId { term, index } = self.entry;
-            // Term 0 means that the commands' log ids, if they have any, are unknown.
-            let log_id = move |slot| if term == 0 { LogId::ZERO } else { LogId::new(term, index + slot) };
-            let unknown = (0..).map(|slot| Err(Box::new(WriteError::Unknown { log_id: log_id(slot) })));
-            self.respond(self.count(), unknown);
+            self.conclude(self.count(), Fate::Unknown, &mut ());
         }
     }
 }
@@ -316,45 +325,22 @@ fn combine<C: TypeConfig>(
 
 /// Responds to the callers that wait for `entries`, which have just been applied. `commands` is the number of entries
 /// that hold a command, and `outcomes` has one item for each. Returns the awaited log ids that were superseded.
-///
-/// For example, a caller waits for entry 7 of term 2, and entry 7 of term 3 is applied. Entry 7 of term 2 can then
-/// never be committed. Nor can entries 8 and 9 of term 2, because any log that has them also has entry 7 of term 2 (Log
-/// Matching, Raft paper 5.3).
 pub(crate) fn respond_to_applied<C: TypeConfig>(
     entries: &Entries<C>,
     commands: usize,
     mut outcomes: impl Iterator<Item = Outcome<C>>,
     responders: &mut Responders<C>,
 ) -> Vec<LogId> {
-    let range = entries.range();
     let has_command = |index: &Index| {
         commands == entries.len() || entries.at(*index).is_some_and(|entry| entry.payload.command().is_some())
     };
-    let mut superseded = Vec::new();
-    let mut next = range.start;
-    for responder in responders.iter_mut().take_while(|responder| responder.entry().index < range.end) {
-        let entry = responder.entry();
-        let own = entry.index..responder.end().min(range.end);
-        assert!(range.start <= own.start, "{entry} was applied before {range:?}, but still has a responder");
-        // The index alone does not identify an entry: the term must match too.
-        let is_own = |index: &Index| entries.at(*index).is_some_and(|at| at.log_id.term == entry.term);
-        // Terms never decrease, so if both ends have the term, so do all entries between them.
-        let all_match = is_own(&own.start) && is_own(&(own.end - 1));
-        let end =
-            if all_match { own.end } else { own.clone().find(|index| !is_own(index)).unwrap_or(own.end) };
-        if own.start < end {
-            // Skip the outcomes of commands that have no caller on this node.
-            (next..own.start).filter(has_command).for_each(|_| drop(outcomes.next()));
-            responder.respond((end - own.start) as usize, outcomes.by_ref());
-            next = end;
-        }
-        if end < own.end {
-            superseded.push(responder.entry());
-            responder.fail(&WriteError::Dropped);
-        }
-    }
-    responders.retain(|responder| responder.is_pending());
-    superseded
+    let mut next = entries.range().start;
+    resolve_applied(entries, responders, &mut (), |responder, own, ()| {
+        // Skip the outcomes of commands that have no caller on this node.
+        (next..own.start).filter(has_command).for_each(|_| drop(outcomes.next()));
+        responder.respond((own.end - own.start) as usize, outcomes.by_ref());
+        next = own.end;
+    })
 }
 
 #[cfg(test)]

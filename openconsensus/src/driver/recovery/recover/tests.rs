@@ -4,6 +4,8 @@ use futures::executor::block_on;
 
 use super::*;
 use crate::driver::fakes::{FakeLog, FakeRuntime, FakeStateMachine, SnapshotFault, entries};
+use crate::engine::ValidConfig;
+use crate::engine::driving::{Recovery, Stored};
 use crate::message::SnapshotMeta;
 use crate::testing::U64;
 use crate::types::{Entry, Membership};
@@ -228,6 +230,56 @@ fn conflicting_log_is_reset_to_snapshot() {
     let recovered = try_recover(&log, &state_machine(at(4, 5), Some(at(4, 5)))).unwrap();
     assert_eq!(log.calls(), ["truncate 5", "purge 5(t4)"]);
     assert_eq!((recovered.purged, recovered.last), (at(4, 5), at(4, 5)));
+}
+
+/// What an embedder is told: whether to restore the snapshot, the calls of the log, and the engine's last and applied entries.
+fn plan(
+    log: &FakeLog,
+    state_machine: &FakeStateMachine,
+) -> Result<(bool, Vec<String>, LogId, LogId), StartError> {
+    let (applied, snapshot) = state_machine.with(|state| (state.applied.clone(), state.snapshot.clone()));
+    let stored =
+        Stored { log: block_on(load(&mut log.clone()))?, applied, snapshot: snapshot.map(|it| it.0) };
+    let recovery = Recovery::plan(1, stored, |range| block_on(log.reader().read(range, 0)), || 7)?;
+    let (restores, mut copy) = (recovery.restores_snapshot(), FakeLog::default());
+    if let Some(write) = recovery.write() {
+        write.hard_state.into_iter().for_each(|state| block_on(copy.save_hard_state(state)).unwrap());
+        write.truncate.into_iter().for_each(|from| block_on(copy.truncate(from)).unwrap());
+        write.purge.into_iter().for_each(|upto| block_on(copy.purge(upto)).unwrap());
+    }
+    let engine = recovery.start(ValidConfig::default(), crate::testing::start())?;
+    Ok((restores, copy.calls(), engine.last(), engine.applied()))
+}
+
+#[test]
+fn embedder_is_told_to_make_the_same_repairs() {
+    let logs: [fn() -> FakeLog; 3] = [FakeLog::default, log, || purged(log(), at(1, 3))];
+    let positions = [LogId::ZERO, at(1, 2), at(1, 3), at(2, 3), at(3, 5), at(4, 5), at(4, 6), at(4, 9)];
+    for log in logs {
+        for (applied, snapshot) in positions.into_iter().flat_map(|it| positions.map(|other| (it, other))) {
+            let (log, machine) = (log(), state_machine(applied, Some(snapshot).filter(|it| 0 < it.index)));
+            let told = plan(&log, &machine);
+            let done = try_recover(&log, &machine).map(|recovered| {
+                let restored = recovered.applied.last_applied;
+                (restored != applied, log.calls(), recovered.last, restored)
+            });
+            assert_eq!(format!("{told:?}"), format!("{done:?}"), "applied {applied}, snapshot {snapshot}");
+        }
+    }
+}
+
+#[test]
+fn embedder_is_told_of_a_log_that_its_reader_contradicts() {
+    let faults: [(fn(&FakeLog), _); 2] = [
+        (|log| log.with(|state| state.hole = Some(4)), "entry 4 is missing"),
+        (|log| log.with(|state| state.claimed_last = Some(at(3, 6))), "reports 6(t3) as its last entry"),
+    ];
+    for (fault, expected) in faults {
+        let log = log();
+        fault(&log);
+        let text = plan(&log, &FakeStateMachine::default()).unwrap_err().to_string();
+        assert!(text.contains(expected), "{text}");
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::driver::write::load::Load;
 use crate::driver::write::responders::Responder;
+use crate::engine::driving::pending::Run;
 use crate::types::{Commands, TypeConfig};
 
 use super::write_bytes;

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::*;
 use crate::driver::fakes::FakeRuntime;
 use crate::driver::write::responders::{BatchResponse, CALLERS_PER_ARRAY_MAX};
+use crate::engine::driving::pending::Run;
 use crate::testing::U64;
 use crate::types::LogId;
 
@@ -293,7 +294,7 @@ fn response_wakes_latest_waker_of_its_caller() {
         assert!(handle.poll(&Context::from_waker(&Waker::from(caller.clone()))).is_pending());
     }
     for responded in 1..=count {
-        let first = responders.iter_mut().find(|responder| responder.is_pending()).unwrap();
+        let first = responders.iter_mut().find(|responder| 0 < responder.count()).unwrap();
         first.respond(1, std::iter::once(Ok(7)));
         assert_eq!(woken(&callers), [vec![1; responded], vec![0; count - responded]].concat());
         assert_eq!(poll_each(&mut handles[responded - 1..responded]), [Some(Ok(7))]);

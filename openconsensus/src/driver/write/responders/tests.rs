@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::pending::Pending;
 use super::*;
 use crate::driver::write::queue::tests::{poll_each, single_writes};
+use crate::engine::driving::pending::Pending;
+use crate::engine::{Engine, Recovered, ValidConfig};
 use crate::testing::{U64, start};
 use crate::types::{Entry, Payload, Term};
 
@@ -18,7 +19,7 @@ fn dropped() -> Option<Result<u64, WriteError<U64>>> {
 
 /// Appends `count` commands and returns their handles.
 fn append(
-    pending: &mut Pending<U64>,
+    pending: &mut Pending<Responder<U64>>,
     first: LogId,
     count: usize,
     deadline: Instant,
@@ -75,7 +76,7 @@ fn orphans_coexist_with_writes_of_a_later_term() {
     assert_eq!(poll_each(&mut b), [Some(Ok(60)), None, None], "the caller of term 4 gets the response");
     assert_eq!(pending.next_deadline(), Some(later));
     // The applier's finding also resolves the writes that it was not given.
-    pending.superseded(LogId::new(1, 5));
+    pending.superseded(LogId::new(1, 5), &mut ());
     assert_eq!(poll_each(&mut a[2..]), [dropped()]);
     assert_eq!(pending.next_deadline(), None);
     assert_eq!(ranges(&pending.take_before(20)), [(4, 7..9)]);
@@ -90,18 +91,40 @@ fn orphans_fail_only_at_their_deadline() {
     pending.keep_only(Some(1), deadline);
     assert_eq!(pending.next_deadline(), None);
     pending.keep_only(None, deadline);
-    pending.expire(now);
+    pending.expire(now, &mut ());
     assert_eq!(poll_each(&mut handles), [None]);
-    pending.expire(deadline);
+    pending.expire(deadline, &mut ());
     assert_eq!(poll_each(&mut handles), [unknown(1, 5)]);
+}
+
+/// An engine whose log ends with a snapshot up to `last`.
+fn started_from(last: LogId) -> Engine<U64> {
+    let mut recovered = Recovered::fresh(1).with_log(last, &Entries::empty());
+    (recovered.applied.last_applied, recovered.hard_state.term) = (last, last.term);
+    Engine::new(ValidConfig::default(), recovered, start()).unwrap()
+}
+
+#[test]
+fn late_reply_tells_what_the_log_shows() {
+    let engine = started_from(LogId::new(2, 5));
+    let mut pending = Pending::new();
+    pending.covered_by_snapshot(&engine, 5, &mut ());
+    let (responders, mut lost) = single_writes(2);
+    pending.on_appended(&engine, start(), LogId::new(1, 5), responders, &mut ());
+    assert_eq!(poll_each(&mut lost), [dropped(), None]);
+
+    let ((mut responders, _handles), (on_commit, mut committed)) = (single_writes(1), oneshot::channel());
+    responders[0].on_commit = Some(on_commit);
+    pending.on_appended(&engine, start(), LogId::new(2, 4), responders, &mut ());
+    assert_eq!(committed.try_recv(), Ok(Some(LogId::new(2, 4))));
 }
 
 #[test]
 fn snapshot_fails_only_covered_writes() {
     let mut pending = Pending::new();
-    let mut handles = append(&mut pending, LogId::new(1, 5), 2, start());
-    pending.covered_by_snapshot(5);
-    assert_eq!(poll_each(&mut handles), [unknown(1, 5), None]);
+    let mut handles = append(&mut pending, LogId::new(1, 4), 3, start());
+    pending.covered_by_snapshot(&started_from(LogId::new(2, 5)), 5, &mut ());
+    assert_eq!(poll_each(&mut handles), [unknown(1, 4), dropped(), None]);
 }
 
 #[test]

@@ -8,7 +8,8 @@ use crate::types::{HardState, LogId, LogTime, MembershipAt, Payload, TypeConfig}
 use super::Log;
 use super::tail::Tail;
 
-/// The state that a driver reads from a node's log storage and state machine at start-up.
+/// The state that a driver reads from a node's log storage and state machine at start-up. [`Recovery`](crate::engine::driving::Recovery)
+/// fills it in.
 #[derive(Clone, Debug)]
 pub struct Recovered<C: TypeConfig> {
     /// This node's id.

@@ -10,6 +10,8 @@ use crate::syntax::Mutator;
 
 const ENGINE: &str = "openconsensus/src/engine";
 const PROTOCOL: &str = "openconsensus/src/engine/protocol";
+/// The parts that drivers share. They lie above the engine, so neither the protocol nor a feature can use them.
+const DRIVING: &str = "openconsensus/src/engine/driving";
 
 /// The names in the table of ARCHITECTURE.md.
 static LISTED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
@@ -18,7 +20,7 @@ static LISTED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
 });
 
 fn is_feature(source: &Source) -> bool {
-    source.is_under(ENGINE) && !source.is_under(PROTOCOL)
+    source.is_under(ENGINE) && !source.is_under(PROTOCOL) && !source.is_under(DRIVING)
 }
 
 /// The fields of `Engine`, and the mutating methods of any type, that a file of the protocol makes visible in exactly `scope`.

@@ -28,6 +28,7 @@ const CORE: &[&str] = &[
     "network",
     "engine::features::schemas::rules",
     "engine",
+    "engine::driving",
     "driver::write",
     "driver::shared",
     "driver::snapshot",

@@ -5,7 +5,7 @@ use crate::error::StartError;
 use crate::types::{MembershipAt, TypeConfig};
 
 /// Fails if the effective membership has certainly lost this node's store id, and warns if it may have lost an id.
-pub(crate) fn check<C: TypeConfig>(recovered: &Recovered<C>) -> Result<(), StartError> {
+pub(super) fn check<C: TypeConfig>(recovered: &Recovered<C>) -> Result<(), StartError> {
     let Recovered { id, hard_state, last, .. } = recovered;
     let (part, MembershipAt { log_id, membership }) = match recovered.memberships.last() {
         Some(latest) => ("log", latest),

@@ -32,7 +32,7 @@ pub(super) fn check<C: TypeConfig>(
 
 /// Fails unless `next`, the first membership in the log after a snapshot or state with the membership `stored`, continues
 /// that cluster. Only a recovery begins another one, and with a single node.
-pub(super) fn check_next<C: TypeConfig>(
+pub(crate) fn check_next<C: TypeConfig>(
     stored: &Membership<C>,
     next: Option<&MembershipAt<C>>,
 ) -> Result<(), StartError> {
