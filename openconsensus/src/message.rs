@@ -168,7 +168,7 @@ pub enum Body<C: TypeConfig> {
     WriteRequest {
         /// A random id for this run of the sender.
         process: u64,
-        /// The request id, increasing within a run and echoed in the response.
+        /// The request id, increasing within a run and echoed in the response. It also tells whether earlier requests may be under way.
         number: u64,
         /// The precondition. Boxed to keep messages small.
         condition: Option<Box<Condition>>,

@@ -70,6 +70,9 @@ pub enum Input<C: TypeConfig> {
     },
 
     /// Append commands consecutively. Reply: `Appended`, `NotLeader`, `Busy`, `Outdated` or `WriteUnanswered`.
+    ///
+    /// The writes of one node are appended in the order of their inputs, even if the network reorders their messages to the leader. One that
+    /// arrives more than half an election timeout after a later one gets `NotLeader`.
     #[doc(alias = "propose")]
     Write {
         /// The request id.

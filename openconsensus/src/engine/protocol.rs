@@ -55,6 +55,7 @@ use alone::WaitingBootstrap;
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use forward::Forwarded;
+use forward::number::Number;
 use leader::Leader;
 use log::Log;
 use log::writes::{HeldReply, Writes};
@@ -107,6 +108,7 @@ pub struct Engine<C: TypeConfig> {
     final_commit: Option<Box<FinalCommit>>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
+    last_forwarded: Number,
     /// How long the latest forwarded write waited for its response, or in vain.
     forward_latency: Duration,
     /// Membership changes that have started, and whose outcome local clients await.
@@ -136,7 +138,7 @@ pub struct Engine<C: TypeConfig> {
     disputed_at: Option<Index>,
     /// Replies that wait for a write to become durable.
     held_replies: Vec<HeldReply<C>>,
-    /// The latest id given to a campaign, log read, snapshot or forwarded request. Ids expose stale responses.
+    /// The latest id given to a campaign, read or snapshot. Ids expose stale responses.
     last_id: u64,
     /// A random id that distinguishes this process's forwarded requests from those sent before a restart.
     process: u64,
@@ -180,7 +182,7 @@ pub struct Engine<C: TypeConfig> {
 
 fingerprint! { Engine<C> {
     value: store, term, claimed_by, promise_ms, contradicted_at, superseded_by, diverged_at, disputed_at,
-        last_id, is_on_host, removal, elections_paused, heartbeats_paused, failed;
+        last_id, last_forwarded, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     node_set: unconfirmed_peers;
     deadline: pause_yields_at;
@@ -285,6 +287,7 @@ impl<C: TypeConfig> Engine<C> {
             final_commit: None,
             policy,
             forwarded: Vec::new(),
+            last_forwarded: Number::before_first(last_id),
             forward_latency: Duration::ZERO,
             changes: Vec::new(),
             repetitions: Vec::new(),
@@ -498,8 +501,9 @@ impl<C: TypeConfig> Engine<C> {
                 Timer::Tick if self.as_leader().is_some() => self.tick(now),
                 Timer::Tick => self.tick_follower(now),
                 Timer::Read => self.on_read_timeout(now),
-                // These only trigger a collection of effects, which builds the snapshot or expires the requests.
-                Timer::Snapshot | Timer::Write => {}
+                // The collection of effects that follows builds the snapshot, or expires this node's own requests.
+                Timer::Snapshot => {}
+                Timer::Write => self.stop_holding_requests(now),
                 Timer::Transfer if self.as_leader().is_some() => self.on_drain_timeout(now),
                 Timer::Transfer => self.on_transfer_timeout(now),
                 Timer::Commit => self.on_commit_timeout(),

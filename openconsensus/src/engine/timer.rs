@@ -15,7 +15,7 @@ pub(super) enum Timer {
     Tick,
     /// Resend or expire reads.
     Read,
-    /// Expire forwarded requests, and stop waiting for the outcome of a membership change.
+    /// Stop waiting for a forwarded request, for its response, or for the outcome of a membership change.
     Write,
     /// Build a snapshot because the last one is old, retry a failed build or flush, remove an unused snapshot, or
     /// review the held log.

@@ -26,7 +26,7 @@ pub enum WriteResult {
         /// The last entry of its log.
         last: Index,
     },
-    /// Rejected: leadership is being transferred or has ended, or the cluster is bootstrapping.
+    /// Rejected: leadership is being transferred or has ended, the cluster is bootstrapping, or the write has arrived long after a later one.
     NotLeader,
 }
 

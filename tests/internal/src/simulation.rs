@@ -37,6 +37,7 @@ mod event;
 mod failure_report;
 mod faults;
 mod features;
+mod forwarding;
 mod hidden_election;
 mod lasting;
 mod layout;

@@ -1,21 +1,19 @@
 //! Forwarding of writes and membership changes from a follower to its leader, with at-most-once execution.
 
+pub(super) mod arrivals;
+pub(super) mod number;
+
 use std::ops::RangeBounds;
 use std::time::Instant;
 
-use crate::engine::protocol::leader::Requester;
-use crate::engine::protocol::membership::former::may_have_forgotten;
 use crate::engine::timer::Timer;
 use crate::engine::{Dirty, Engine, LeaderContact, Reply, RequestId, Role, fingerprint, millis};
 use crate::entries::Entries;
 use crate::message::{Body, WriteRejection, WriteResult};
-use crate::types::{Commands, Condition, LogId, Term, TypeConfig};
+use crate::types::{Commands, Index, LogId, Term, TypeConfig};
 
 /// Without a sign of loss, a session write waits `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
 const BYTES_PER_TIMEOUT: u64 = 16 << 10;
-
-/// For how many starts of one node id a leader deduplicates requests. Workers may reuse their ids for years of one term.
-const PROCESSES_MAX: usize = 1024;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
 #[derive(Clone, Debug)]
@@ -33,31 +31,14 @@ pub(super) struct Forwarded<C: TypeConfig> {
     pub(super) timeout_reply: Reply<C>,
     /// The schema version of a write, if its callers are to learn why the leader rejects it.
     version: Option<u32>,
+    /// The number of commands, or 0 for a membership change.
+    count: u64,
+    /// The entries up to this one need not wait for the response.
+    applicable: Index,
 }
 
-/// The highest request number that the leader has received from each process of one peer.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ForwardedSeen {
-    /// Each process with its number, oldest first.
-    latest: Vec<(u64, u64)>,
-}
-
-impl ForwardedSeen {
-    fn latest_of(&mut self, process: u64) -> &mut u64 {
-        let position = self.latest.iter().rposition(|(known, _)| *known == process).unwrap_or_else(|| {
-            if PROCESSES_MAX <= self.latest.len() {
-                self.latest.remove(0);
-            }
-            self.latest.push((process, 0));
-            self.latest.len() - 1
-        });
-        &mut self.latest[position].1
-    }
-}
-
-fingerprint!(ForwardedSeen { value: latest });
 // The request determines the reply.
-fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes });
+fingerprint!(Forwarded<C> { value: request, number, term, applicable; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes, count });
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
@@ -78,7 +59,12 @@ impl<C: TypeConfig> Engine<C> {
     /// Registers a request to forward, and returns its number. It is never retried: without a response this node cannot
     /// know whether the leader has executed it, and a retry could execute it twice.
     pub(super) fn forward(&mut self, now: Instant, request: RequestId, timeout_reply: Reply<C>) -> u64 {
-        let (number, deadline) = (self.next_id(), now + millis(self.config.tuning.read_timeout_ms));
+        let follows_pending = self.forwarded.last().is_some_and(|earlier| earlier.term == self.term);
+        self.last_forwarded = self.last_forwarded.next(follows_pending);
+        let (number, deadline) = (self.last_forwarded.0, now + millis(self.config.tuning.read_timeout_ms));
+        // The leader may yet replace entries of earlier terms.
+        let last = self.log.last();
+        let applicable = if last.term == self.term { last.index } else { self.log.committed() };
         self.timers.set_earlier(Timer::Write, deadline);
         self.dirty = Dirty::All;
         self.forwarded.push(Forwarded {
@@ -90,6 +76,8 @@ impl<C: TypeConfig> Engine<C> {
             deadline,
             timeout_reply,
             version: None,
+            count: 0,
+            applicable,
         });
         number
     }
@@ -98,24 +86,6 @@ impl<C: TypeConfig> Engine<C> {
     pub(super) fn take_forwarded(&mut self, number: u64) -> Option<RequestId> {
         let position = self.forwarded.iter().position(|forwarded| forwarded.number == number)?;
         Some(self.forwarded.remove(position).request)
-    }
-
-    /// Whether the leader should execute a forwarded request.
-    ///
-    /// The network may duplicate and reorder requests, so the leader executes only one whose number is higher than all
-    /// before it. No request is executed twice, and a client's writes keep their order.
-    pub(super) fn is_new_request(&mut self, from: C::NodeId, process: u64, number: u64) -> bool {
-        // A node that is not the leader must not respond with a rejection: it may have executed another copy while it
-        // led.
-        let Role::Leader(leader) = &mut self.role else { return false };
-        // The leader may no longer know which requests of a forgotten node it has executed.
-        if may_have_forgotten(&self.config, self.log.membership(), from) {
-            return false;
-        }
-        let latest = leader.forwarded_seen.entry(from).or_default().latest_of(process);
-        let is_new = *latest < number;
-        *latest = number.max(*latest);
-        is_new
     }
 
     pub(super) fn forward_write(
@@ -133,6 +103,7 @@ impl<C: TypeConfig> Engine<C> {
         let commands = Entries::from(commands);
         if let Some(forwarded) = self.forwarded.last_mut() {
             (forwarded.version, forwarded.bytes) = (version, is_prompt.then(|| commands.size_bytes()));
+            forwarded.count = commands.len() as u64;
         }
         // A session can retry safely, so it does not wait for a sign of loss, which may never come.
         if has_session {
@@ -145,10 +116,13 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn on_write_response(&mut self, now: Instant, number: u64, answer: WriteResult) {
         let Some(at) = self.forwarded.iter().position(|forwarded| forwarded.number == number) else { return };
-        let Forwarded { request, sent_at, .. } = self.forwarded.remove(at);
+        let Forwarded { request, sent_at, count, .. } = self.forwarded.remove(at);
         self.forward_latency = now.saturating_duration_since(sent_at);
         self.reply_to_write(request, answer);
-        // The leader has responded to the earlier writes, or will ignore them.
+        if let WriteResult::Appended { first } = answer {
+            self.allow_applying(at, (first.index + count).saturating_sub(1));
+        }
+        // The leader has responded to the earlier writes, or has skipped them.
         if 0 < at {
             self.doubt_writes(now, ..number);
         }
@@ -165,25 +139,24 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    pub(super) fn on_write_request(
-        &mut self,
-        now: Instant,
-        from: C::NodeId,
-        process: u64,
-        number: u64,
-        condition: Option<Box<Condition>>,
-        commands: Entries<C>,
-    ) {
-        // This fails if a duplicate of the message shares the commands. That duplicate is executed instead.
-        let Some(commands) = commands.into_commands() else { return };
-        if self.is_new_request(from, process, number) {
-            let requester = Requester::Peer { peer: from, id: number };
-            if let Some((bytes, limit)) = self.unapplied_excess(now) {
-                return self.respond_to_write(requester, WriteResult::Busy { bytes, limit });
-            }
-            let commands = commands.only_if(condition.map(|condition| *condition));
-            self.submit_write(now, requester, commands);
+    /// The last entry that the state machine may get now, while requests await their responses.
+    ///
+    /// The commit of a forwarded write may overtake the response that names its entries. The driver would not know whose they are,
+    /// and discard the state machine's responses. So entries that may be those of such a write wait, for up to an election timeout.
+    pub(super) fn applicable_despite_forwarded(&mut self, now: Instant) -> Index {
+        let patience = millis(self.config.election_timeout_ms);
+        let Some(write) = self.forwarded.iter().find(|it| 0 < it.count && now < it.sent_at + patience) else {
+            return Index::MAX;
+        };
+        if write.applicable < self.log.committed() {
+            self.timers.set_earlier(Timer::Write, write.sent_at + patience);
         }
+        write.applicable
+    }
+
+    /// Lets the entries up to `index` be applied, without the responses to the requests from the position `from` on.
+    pub(super) fn allow_applying(&mut self, from: usize, index: Index) {
+        self.forwarded[from..].iter_mut().for_each(|write| write.applicable = write.applicable.max(index));
     }
 
     pub(in crate::engine) fn reject_forwarded_write(

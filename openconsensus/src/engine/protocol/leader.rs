@@ -19,7 +19,7 @@ use crate::engine::features::policy::ApplyDelay;
 use crate::engine::features::quiesce::Checkpoint;
 use crate::engine::fingerprint::{Fingerprint, Fingerprinted, fingerprint};
 use crate::engine::protocol::election::transfer::{RejectedTransfer, Transfer};
-use crate::engine::protocol::forward::ForwardedSeen;
+use crate::engine::protocol::forward::arrivals::Arrivals;
 use crate::engine::protocol::log::Log;
 use crate::engine::protocol::membership::change::DeferredChange;
 use crate::engine::protocol::membership::lossy::CodecGate;
@@ -60,8 +60,8 @@ pub(in crate::engine) struct Leader<C: TypeConfig> {
     pub(in crate::engine) transfer: Option<Transfer<C>>,
     /// The latest rejected transfer request of each peer.
     pub(super) rejected_transfers: BTreeMap<C::NodeId, RejectedTransfer<C>>,
-    /// Deduplicates the requests that peers forward.
-    pub(super) forwarded_seen: BTreeMap<C::NodeId, ForwardedSeen>,
+    /// Deduplicates and orders the requests that peers forward.
+    pub(super) arrivals: BTreeMap<C::NodeId, Arrivals<C>>,
     /// The membership entry from which `peers` was built.
     pub(super) peers_membership: LogId,
     /// The heartbeat round at the latest wake-up. Quiesce requests up to this round are void.
@@ -77,7 +77,7 @@ fingerprint! { Leader<C> {
     past: since;
     part: peers, rounds;
     parts: reads, transfer, checkpoint, deferred_changes;
-    by_node: rejected_transfers, forwarded_seen;
+    by_node: rejected_transfers, arrivals;
     // No model reads log time.
     nothing: stamped_at
 } }
@@ -204,7 +204,7 @@ impl<C: TypeConfig> Leader<C> {
             is_lease_revoked: false,
             transfer: None,
             rejected_transfers: BTreeMap::new(),
-            forwarded_seen: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
             peers_membership: LogId::ZERO,
             woken_in: 0,
             stamped_at: None,
@@ -335,6 +335,7 @@ impl<C: TypeConfig> Engine<C> {
         self.abort_join();
         self.reset_schema_gate();
         self.reject_changes(leader.deferred_changes);
+        self.reject_held(leader.arrivals);
         if let Some(transfer) = leader.transfer {
             self.await_transfer(&transfer);
         }

@@ -7,8 +7,6 @@ use crate::message::rules::TermRule;
 use crate::message::{AppendResult, Body, Message, Quiesce, Redacted};
 use crate::types::{Term, TypeConfig};
 
-use super::leader::Requester;
-
 impl<C: TypeConfig> Engine<C> {
     /// Validates a message, applies the rules for terms, and dispatches it to its handler.
     #[inline(always)]
@@ -157,9 +155,7 @@ impl<C: TypeConfig> Engine<C> {
             }
             Body::WriteRejected { number, rejection } => self.on_write_rejected(now, number, *rejection),
             Body::ChangeRequest { process, number, change, expected } => {
-                if self.is_new_request(from, process, number) {
-                    self.request_change(now, Requester::Peer { peer: from, id: number }, *change, expected);
-                }
+                self.on_change_request(now, from, process, number, change, expected);
             }
             Body::ChangeResponse { number, answer } => self.on_change_response(number, answer),
             Body::TimeoutNow => self.on_timeout_now(now, from),

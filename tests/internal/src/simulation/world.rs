@@ -17,6 +17,7 @@ use super::clock::{Clock, EXACT_PPM};
 use super::coverage::{Count, Coverage};
 use super::event::{Event, EventKind, Ids};
 use super::features::{Feature, Features};
+use super::forwarding::{ForwardedWrites, unshare};
 use super::log_time::WallClocks;
 use super::messages::{Envelope, Links, MessageKind, MessageRef, Messages};
 use super::monitor::MonitoredHost;
@@ -99,6 +100,7 @@ pub(super) struct NodeEnv {
     pub(super) lost_us: Option<u64>,
     /// The term of the sender and the last entry of the latest snapshot that its store has installed.
     pub(super) installed: Option<(Term, LogId)>,
+    pub(super) forwarded: ForwardedWrites,
 }
 
 /// A snapshot transfer that waits for the state machine to open the snapshot.
@@ -139,6 +141,7 @@ impl World {
             is_disk_full: false,
             lost_us: None,
             installed: None,
+            forwarded: ForwardedWrites::default(),
         };
         let mut world = Self {
             nodes: BTreeMap::new(),
@@ -305,6 +308,9 @@ impl World {
         let now = self.clock_of(id);
         self.check_clock(id);
         self.read_wall_clock(id);
+        if matches!(input, Input::Timeout) && self.is_alive(id) {
+            self.note_timeout(id);
+        }
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_alive()) else { return };
         let begun = is_priority_request(&input).then(|| node.engine().counters().transfers_begun);
         if let (Some(host), Some(engine)) = (&mut self.envs[id as usize].monitor, &mut node.engine) {
@@ -358,6 +364,7 @@ impl World {
         for snapshot in snapshots {
             self.take_snapshot_effect(id, snapshot);
         }
+        self.check_forwarded_writes(id);
         self.update_host(id);
         self.note_appends(id);
         self.oracle.check_node(id, &self.nodes);
@@ -370,6 +377,7 @@ impl World {
 
     fn send(&mut self, id: u64, to: u64, message: Message<Test>) {
         self.oracle.saw_message(&self.nodes, id, to, &message);
+        self.note_write_response(id, to, &message);
         if let Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } = message.body {
             self.saw_candidate(message.term, id);
         }
@@ -775,7 +783,9 @@ impl World {
                 let inputs = host.detector.receive(now, from, message);
                 inputs.into_iter().for_each(|input| self.step(to, input, false));
             }
-            What::Message(message) => {
+            What::Message(mut message) => {
+                unshare(&mut message);
+                self.note_forwarded_write(from, to, &message);
                 self.note_clock_message(to, &message);
                 self.step(to, Input::Receive { from, message }, defers_effects);
             }

@@ -5,6 +5,7 @@ mod bootstrap;
 mod churn;
 mod comparing;
 mod executor;
+mod forwarding;
 mod healing;
 mod histograms;
 mod imports;

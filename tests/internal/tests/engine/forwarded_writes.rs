@@ -1,11 +1,14 @@
 //! Writes that a follower forwards to the leader.
 
 use std::assert_matches;
+use std::ops::Range;
 
-use openconsensus::engine::{Input, Reply};
-use openconsensus::wire::Body;
+use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::wire::{AppendResult, Body, WriteResult};
 use openconsensus::{Commands, Condition, Config, Entry, LogId, Message, Payload, SessionId, SessionWrite};
-use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, nodes};
+use openconsensus_internal_tests::engines::{
+    Cluster, ELECTION_TIMEOUT_MS, Letter, Outcome, What, nodes, sized_command,
+};
 
 fn is_request(msg: &Letter) -> bool {
     matches!(msg.body(), Some(Body::WriteRequest { .. }))
@@ -28,36 +31,206 @@ fn follower_forwards_and_applies_writes() {
     assert_eq!(cluster.commands(1).len(), 6);
 }
 
-/// The network may duplicate and reorder messages. A command that is appended twice would be applied twice.
+/// A duplicate with its own commands, as from a real network.
+fn duplicate(letter: &Letter) -> Letter {
+    let mut copy = letter.clone();
+    if let What::Message(Message { body: Body::WriteRequest { commands, .. }, .. }) = &mut copy.what {
+        *commands = Vec::from_iter(commands.iter().cloned()).into();
+    }
+    copy
+}
+
+/// Forwards each command as a write of its own from node 2, and returns the writes and their requests.
+fn forward(cluster: &mut Cluster, commands: Range<u64>) -> (Vec<RequestId>, Vec<Letter>) {
+    (commands.map(|command| cluster.write(2, command)).collect(), cluster.intercept(is_request))
+}
+
+/// Delivers all messages in a random order, each request twice.
+fn settle_in_any_order(cluster: &mut Cluster, random: &mut fastrand::Rng) {
+    let mut letters = Vec::new();
+    loop {
+        let sent = cluster.intercept(|_| true);
+        letters.extend(sent.iter().filter(|letter| is_request(letter)).map(duplicate));
+        letters.extend(sent);
+        if letters.is_empty() {
+            return;
+        }
+        cluster.deliver(letters.swap_remove(random.usize(..letters.len())));
+    }
+}
+
+/// A transport with a task for each message does that.
 #[test]
-fn duplicate_or_reordered_write_is_not_appended() {
+fn writes_that_overtake_each_other_are_applied_once_and_in_order() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::of(3);
+        cluster.elect(1);
+        let writes = Vec::from_iter((0..100).map(|command| cluster.write(2, command)));
+        settle_in_any_order(&mut cluster, &mut fastrand::Rng::with_seed(seed));
+        cluster.run(ELECTION_TIMEOUT_MS);
+        assert_eq!(cluster.commands(2), Vec::from_iter(0..100), "seed {seed}");
+        assert!(writes.iter().all(|write| cluster.outcome(*write) == Outcome::Applied), "seed {seed}");
+    }
+}
+
+#[test]
+fn copy_that_shares_its_commands_counts_as_lost() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let writes = [7, 8].map(|command| cluster.write(2, command));
-    let [first, second] = cluster.intercept(is_request).try_into().unwrap();
-    // The original counts as lost while a clone of it exists.
-    let copy = second.clone();
-    cluster.deliver(second);
+    let (writes, requests) = forward(&mut cluster, 7..8);
+    cluster.deliver(requests[0].clone());
     assert_eq!(cluster.metrics(1).last, cluster.metrics(2).last);
-    cluster.deliver(copy);
-    cluster.deliver(first);
+    requests.into_iter().for_each(|request| cluster.deliver(request));
     cluster.settle();
-    assert_eq!(cluster.commands(1), [8], "appending the earlier write now would reorder the client's writes");
-    assert_eq!(writes.map(|write| cluster.outcome(write)), [Outcome::Open, Outcome::Applied]);
-    // Replay the request after it was applied.
-    cluster.write(2, 9);
-    let Some(Body::WriteRequest { process, number, .. }) =
-        cluster.letters().find(|msg| is_request(msg)).and_then(Letter::body)
-    else {
-        panic!("the write was not forwarded")
-    };
-    let (process, number) = (*process, *number);
+    assert_eq!(cluster.outcome(writes[0]), Outcome::Applied);
+}
+
+/// Appending it would reorder the writes of a stream. A duplicate of an executed write must get no rejection, which could overtake
+/// the first response.
+#[test]
+fn write_that_the_leader_has_stopped_waiting_for_is_rejected() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let (writes, requests) = forward(&mut cluster, 0..5);
+    [3, 1, 4].into_iter().for_each(|at| cluster.deliver(duplicate(&requests[at])));
+    cluster.run(Config::default().election_timeout_ms / 2 + 1);
+    assert_eq!(cluster.commands(1), [1, 3, 4]);
+    for _ in 0..2 {
+        requests.iter().for_each(|request| cluster.deliver(duplicate(request)));
+        assert_eq!(cluster.letters().filter(|letter| is_response(letter)).count(), 2);
+        cluster.settle();
+    }
+    assert_eq!(cluster.commands(1), [1, 3, 4]);
+    let (no, yes) = (Outcome::NotLeader, Outcome::Applied);
+    assert_eq!(Vec::from_iter(writes.iter().map(|write| cluster.outcome(*write))), [no, yes, no, yes, yes]);
+}
+
+#[test]
+fn leader_does_not_wait_for_a_write_that_the_follower_has_given_up() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    drop(forward(&mut cluster, 0..1));
+    cluster.run(Config::default().tuning.read_timeout_ms + 100);
+    cluster.write(2, 1);
     cluster.settle();
-    let commands = vec![Entry::new(LogId::new(0, 1), Payload::Command(9))];
-    let duplicate = Body::WriteRequest { process, number, condition: None, commands: commands.into() };
-    cluster.receive(1, 2, Message::new(cluster.term(1), duplicate));
+    assert_eq!(cluster.commands(1), [1]);
+    // Nor does the next leader wait for one of an earlier term.
+    drop(forward(&mut cluster, 2..3));
+    cluster.transfer(1, Some(3));
+    cluster.run(3 * ELECTION_TIMEOUT_MS);
+    cluster.write(2, 3);
     cluster.settle();
-    assert_eq!(cluster.commands(1), [8, 9]);
+    assert_eq!(cluster.commands(3), [1, 3]);
+}
+
+#[test]
+fn writes_from_before_a_restart_are_ordered_apart() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let (_, old) = forward(&mut cluster, 0..2);
+    cluster.crash(2);
+    cluster.restart(2);
+    cluster.run(ELECTION_TIMEOUT_MS);
+    let (writes, new) = forward(&mut cluster, 2..4);
+    for request in [&old[1], &new[1], &new[0], &old[0], &old[0], &old[1], &new[0], &new[1]] {
+        cluster.deliver(duplicate(request));
+    }
+    cluster.settle();
+    assert_eq!(cluster.commands(1), [2, 3, 0, 1]);
+    assert!(writes.iter().all(|write| cluster.outcome(*write) == Outcome::Applied));
+}
+
+#[test]
+fn leader_that_steps_down_rejects_the_writes_that_wait_for_their_turn() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let (writes, requests) = forward(&mut cluster, 0..2);
+    cluster.deliver(duplicate(&requests[1]));
+    let response = Body::AppendResponse { result: AppendResult::StaleTerm };
+    cluster.receive(1, 3, Message::new(cluster.term(1) + 1, response));
+    cluster.settle();
+    assert_eq!(cluster.outcome(writes[1]), Outcome::NotLeader);
+    cluster.elect(1);
+    requests.into_iter().for_each(|request| cluster.deliver(request));
+    cluster.run(ELECTION_TIMEOUT_MS);
+    assert!(cluster.commands(1).is_empty());
+}
+
+#[test]
+fn leader_stops_waiting_once_the_later_writes_reach_its_limit() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let half = Config::default().uncommitted_bytes_max / 2;
+    let count = half.div_ceil(1 << 20);
+    drop(forward(&mut cluster, 0..1));
+    let last = cluster.metrics(1).last;
+    for expected in [true, false] {
+        (0..count).for_each(|number| _ = cluster.write(2, sized_command(number, 1 << 20)));
+        cluster.intercept(is_request).into_iter().for_each(|request| cluster.deliver(request));
+        assert_eq!(cluster.metrics(1).last == last, expected);
+    }
+}
+
+/// Its numbers have gaps, and do not tell whether an earlier write is under way.
+#[test]
+fn overtaken_write_of_an_earlier_release_is_rejected() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    for (number, is_appended) in
+        [(11, Some(true)), (17, Some(true)), (13, Some(false)), (11, None), (5, Some(false)), (17, None)]
+    {
+        let commands = vec![Entry::new(LogId::new(0, 1), Payload::Command(number))].into();
+        let request = Body::WriteRequest { process: 1, number, condition: None, commands };
+        cluster.receive(1, 2, Message::new(cluster.term(1), request));
+        let answer = cluster.intercept(is_response).pop().map(|response| {
+            matches!(response.body(), Some(Body::WriteResponse { answer: WriteResult::Appended { .. }, .. }))
+        });
+        assert_eq!(answer, is_appended, "request {number}");
+    }
+    cluster.settle();
+    assert_eq!(cluster.commands(1), [11, 17]);
+}
+
+/// A leader of an earlier release executes only a request whose number exceeds all before it.
+#[test]
+fn numbers_of_forwarded_writes_increase() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let mut numbers = Vec::new();
+    for count in [1, 3, 1, 2] {
+        for request in forward(&mut cluster, 0..count).1 {
+            let Some(&Body::WriteRequest { number, .. }) = request.body() else { panic!("{request:?}") };
+            numbers.push(number);
+            cluster.deliver(request);
+        }
+        cluster.settle();
+    }
+    assert!(numbers.is_sorted_by(|earlier, later| earlier < later), "{numbers:?}");
+}
+
+/// The state machine's response is lost unless the driver knows beforehand whose entry it applies.
+#[test]
+fn follower_briefly_delays_entries_that_may_be_those_of_its_write() {
+    let timeout_ms = Config::default().election_timeout_ms;
+    for ending in ["response", "read", "timeout"] {
+        let mut cluster = Cluster::of(3);
+        cluster.elect(1);
+        for command in [7, 8] {
+            cluster.write(2, command);
+        }
+        cluster.intercept(is_request).into_iter().for_each(|request| cluster.deliver(request));
+        let [first, second] = cluster.intercept(is_response).try_into().unwrap();
+        cluster.deliver(first);
+        cluster.run(timeout_ms - 10);
+        assert_eq!((cluster.commands(1), cluster.commands(2)), (vec![7, 8], vec![7]));
+        match ending {
+            "response" => cluster.deliver(second),
+            "read" => _ = cluster.read(2),
+            _ => cluster.run(11),
+        }
+        cluster.settle();
+        assert_eq!(cluster.commands(2), [7, 8], "{ending}");
+    }
 }
 
 #[test]
@@ -97,6 +270,8 @@ fn forwarded_write_ends_early_after_a_sign_of_its_loss() {
         cluster.run(2 * timeout_ms);
         if is_overtaken {
             cluster.write(2, 8);
+            // The leader waits that long for the first write.
+            cluster.run(timeout_ms / 2);
         } else {
             cluster.step(2, Input::Unreachable { peer: 1 });
         }

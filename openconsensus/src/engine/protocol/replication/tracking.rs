@@ -66,8 +66,8 @@ impl<C: TypeConfig> Leader<C> {
         while let Some(progress) = self.peers.take(|id, _| is_forgotten(id)) {
             discard_snapshot(cx.effects, Some(progress));
         }
-        if FORWARDERS_MAX < self.forwarded_seen.len() {
-            self.forwarded_seen.retain(|id, _| !is_forgotten(id));
+        if FORWARDERS_MAX < self.arrivals.len() {
+            self.arrivals.retain(|id, _| !is_forgotten(id));
         }
         self.rejected_transfers.retain(|id, _| !is_forgotten(id));
     }

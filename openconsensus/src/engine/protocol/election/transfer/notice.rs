@@ -38,7 +38,7 @@ impl<C: TypeConfig> Leader<C> {
         let may_forward = |id: &C::NodeId| {
             self.peers.get(id).is_some_and(|peer| peer.is_alive_within(cx.config.election_timeout_ms, now))
         };
-        let peers: BTreeSet<_> = self.forwarded_seen.keys().copied().filter(may_forward).collect();
+        let peers: BTreeSet<_> = self.arrivals.keys().copied().filter(may_forward).collect();
         let wait_ms = cx.config.heartbeat_interval_ms().min(cx.config.tuning.transfer_timeout_ms / 4);
         (cx.config.forward_writes && !peers.is_empty())
             .then(|| Drain { peers, deadline: now + millis(wait_ms) })
