@@ -1,4 +1,4 @@
-//! The smallest type configuration, for unit tests.
+//! The smallest type configurations, for unit tests.
 
 use std::time::Instant;
 
@@ -19,6 +19,21 @@ impl TypeConfig for U64 {
 
     fn command_bytes(_command: &u64) -> u64 {
         8
+    }
+}
+
+/// Nodes have an address, and commands no content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Addressed;
+
+impl TypeConfig for Addressed {
+    type Command = ();
+    type Response = ();
+    type NodeId = u64;
+    type Node = String;
+
+    fn command_bytes((): &()) -> u64 {
+        0
     }
 }
 

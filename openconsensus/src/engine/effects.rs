@@ -36,7 +36,7 @@ pub struct SnapshotId(pub u64);
 pub struct Effects<C: TypeConfig> {
     /// What to write to the log storage.
     pub write: Option<LogWrite<C>>,
-    /// Messages to send now, each with its recipient.
+    /// Messages to send now, each with its recipient. [`Engine::address`](super::Engine::address) tells where that is.
     pub messages: Vec<(C::NodeId, Message<C>)>,
     /// Replies to deliver now.
     pub replies: Vec<(RequestId, Reply<C>)>,

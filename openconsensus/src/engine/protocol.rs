@@ -3,6 +3,7 @@
 //! That state is in the private fields of [`Engine`], which only this module and its children can reach. The optional
 //! features are siblings of this module. They read the state through [`status`], and act through the [`boundary`].
 
+mod addresses;
 mod alone;
 mod apply;
 pub(super) mod boundary;
@@ -121,6 +122,8 @@ pub struct Engine<C: TypeConfig> {
     /// The peers of a node that has started as the only voter, until they [accept its membership](old_copy).
     unconfirmed_peers: BTreeSet<C::NodeId>,
     former_members: FormerMembers<C>,
+    /// See [`set_return_address`](Self::set_return_address). The latest sender is last.
+    return_addresses: Vec<(C::NodeId, C::Node)>,
     /// The identity handshake with prospective members, if one is in progress.
     joining: Option<Box<Joining<C>>>,
     claim: Option<Box<Claim>>,
@@ -192,10 +195,10 @@ fingerprint! { Engine<C> {
     // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
     // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
     // A conflict also changes the hard state.
-    // The stall timeout only delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps affect no decision.
+    // The stall timeout only delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps and addresses affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, waiting_bootstraps,
-        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader, rejected_call_at, conflict
+        rations_catch_up, always_forwards, stall_timeout, clock, returned_leader, rejected_call_at, conflict, return_addresses
 } }
 
 /// Why the driver should queue writes for now.
@@ -296,6 +299,7 @@ impl<C: TypeConfig> Engine<C> {
             returned_leader: None,
             unconfirmed_peers: BTreeSet::new(),
             former_members: FormerMembers::default(),
+            return_addresses: Vec::new(),
             joining: None,
             claim: None,
             waiting_bootstraps: Vec::new(),

@@ -1,20 +1,7 @@
 //! The guard of a codec whose `encode_node` loses part of a node.
 
 use super::*;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Addressed;
-
-impl TypeConfig for Addressed {
-    type Command = ();
-    type Response = ();
-    type NodeId = u64;
-    type Node = String;
-
-    fn command_bytes((): &()) -> u64 {
-        0
-    }
-}
+use crate::testing::Addressed;
 
 struct DropsPort;
 

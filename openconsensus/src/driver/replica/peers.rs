@@ -1,4 +1,4 @@
-//! Resolves the addresses of a replica's peers, and routes messages to them.
+//! Routes the messages of a replica, and notes which of its peers are unreachable or deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -17,8 +17,6 @@ use crate::types::{MembershipAt, TypeConfig};
 pub(super) struct Peers<C: TypeConfig> {
     /// The membership at the previous [`update`](Self::update).
     known: MembershipAt<C>,
-    /// The addresses of recently removed nodes, which the leader still notifies of their removal.
-    removed: BTreeMap<C::NodeId, C::Node>,
     /// The time until which each peer counts as unreachable.
     unreachable: BTreeMap<C::NodeId, Instant>,
     /// The members whose latest message is [`Body::Deleted`].
@@ -27,7 +25,7 @@ pub(super) struct Peers<C: TypeConfig> {
 
 impl<C: TypeConfig> Peers<C> {
     pub(super) fn new(known: MembershipAt<C>) -> Self {
-        Self { known, removed: BTreeMap::new(), unreachable: BTreeMap::new(), deleted: BTreeSet::new() }
+        Self { known, unreachable: BTreeMap::new(), deleted: BTreeSet::new() }
     }
 
     /// The batch that `message` belongs in.
@@ -40,7 +38,7 @@ impl<C: TypeConfig> Peers<C> {
         peer: C::NodeId,
         message: &Message<C>,
     ) -> &'a mut Vec<Message<C>> {
-        let node = self.address(engine, peer).filter(|_| !message.needs_return_route());
+        let node = engine.address(peer).filter(|_| !message.needs_return_route());
         // An unreachable peer may have moved, so send a copy on its inbound route. For example, if node 1 moves while
         // node 3 is down, node 2's vote must reach node 1, or no leader can record the new address.
         // The handshake with a new member must prove its address, though.
@@ -75,20 +73,12 @@ impl<C: TypeConfig> Peers<C> {
             && !engine.membership().is_quorum(|id| !self.deleted.contains(&id))
     }
 
-    /// The address of a present, future or former member.
-    pub(super) fn address<'a>(&'a self, engine: &'a Engine<C>, peer: C::NodeId) -> Option<&'a C::Node> {
-        engine.address(peer).or_else(|| self.known.membership.node(peer)).or_else(|| self.removed.get(&peer))
-    }
-
     /// Returns whether the membership has new nodes.
     #[inline]
     pub(super) fn update(&mut self, at: &MembershipAt<C>) -> bool {
         if self.known.log_id != at.log_id {
             let before = std::mem::replace(&mut self.known, at.clone()).membership;
-            self.removed.retain(|id, _| at.membership.store(*id).is_some());
             self.deleted.retain(|id| at.membership.is_member(*id));
-            let removed = before.nodes().iter().filter(|(id, _)| !at.membership.is_member(**id));
-            self.removed.extend(removed.map(|(id, node)| (*id, node.clone())));
             return at.membership.nodes().keys().any(|id| !before.is_member(*id));
         }
         false

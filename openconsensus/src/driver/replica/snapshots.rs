@@ -32,7 +32,7 @@ impl<C: TypeConfig> Replica<C> {
                 }
             }
             SnapshotEffect::Send { id, peer, term, recipient } => {
-                let Some(node) = self.peers.address(&self.engine, peer).cloned() else {
+                let Some(node) = self.engine.address(peer).cloned() else {
                     // The peer has no known address, so it was never a member.
                     let input = Input::SnapshotSent { id, response: None };
                     let _ = self.shared.inbox.push(Event::input(input));

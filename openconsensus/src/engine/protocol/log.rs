@@ -17,6 +17,9 @@ use crate::types::{Entry, Index, LogId, Membership, MembershipAt, Payload, Store
 use sizes::Sizes;
 use tail::Tail;
 
+/// A membership does not record a node without a store id, or one whose addition was truncated, and so never forgets it.
+const FORMER_ADDRESSES_MAX: usize = 1024;
+
 /// The log and its cursors.
 ///
 /// ```text
@@ -43,14 +46,16 @@ pub(in crate::engine) struct Log<C: TypeConfig> {
     sizes: Sizes,
     /// The latest membership at or before `applied`, then all later ones, in order. Never empty.
     memberships: Vec<MembershipAt<C>>,
+    /// The nodes that have left the effective membership while this node ran. They must still learn of their removal.
+    former_addresses: Vec<(C::NodeId, C::Node)>,
 }
 
 fingerprint! { Log<C> {
     value: last, written, stable, committed, dispatched, applied, terms;
     part: tail;
     parts: memberships;
-    // `Fingerprint::engine` hashes the part of `sizes` that matters.
-    nothing: sizes
+    // `Fingerprint::engine` hashes the part of `sizes` that matters. Addresses affect no decision.
+    nothing: sizes, former_addresses
 } }
 
 impl<C: TypeConfig> Log<C> {
@@ -224,8 +229,27 @@ impl<C: TypeConfig> Log<C> {
             self.terms.push(entry.log_id);
         }
         if let Payload::Membership(membership) = &entry.payload {
-            self.memberships.push(MembershipAt { log_id: entry.log_id, membership: membership.clone() });
+            self.change_memberships(|all| {
+                all.push(MembershipAt { log_id: entry.log_id, membership: membership.clone() })
+            });
         }
+    }
+
+    /// Keeps the addresses of the nodes that `change` removes from the effective membership, until that forgets them.
+    #[cold]
+    fn change_memberships(&mut self, change: impl FnOnce(&mut Vec<MembershipAt<C>>)) {
+        let before = self.membership().clone();
+        change(&mut self.memberships);
+        let after = self.membership().clone();
+        let is_forgotten = |id| before.store(id).is_some() && after.store(id).is_none();
+        self.former_addresses.retain(|(id, _)| !after.is_member(*id) && !is_forgotten(*id));
+        self.former_addresses.drain(..self.former_addresses.len().saturating_sub(FORMER_ADDRESSES_MAX));
+        let removed = before.nodes().iter().filter(|(id, _)| !after.is_member(**id));
+        self.former_addresses.extend(removed.map(|(id, node)| (*id, node.clone())));
+    }
+
+    pub(super) fn former_address(&self, id: C::NodeId) -> Option<&C::Node> {
+        self.former_addresses.iter().find(|(former, _)| *former == id).map(|(_, node)| node)
     }
 
     /// Removes the entries at and after `from`. They conflict with the leader's, so none of them is committed. Returns
@@ -243,7 +267,7 @@ impl<C: TypeConfig> Log<C> {
         self.terms.retain(|start| start.index < from);
         // Truncating a membership makes the previous one effective again.
         while from <= self.membership_at().log_id.index {
-            self.memberships.pop();
+            self.change_memberships(|all| drop(all.pop()));
         }
         let was_written = kept < self.written;
         self.written = self.written.min(kept);
@@ -283,8 +307,10 @@ impl<C: TypeConfig> Log<C> {
         self.applied = last;
         // The snapshot's entries are durable, even if this log never held them.
         self.stable = self.stable.max(last.index);
-        self.memberships.retain(|at| last.index < at.log_id.index);
-        self.memberships.insert(0, membership);
+        self.change_memberships(|all| {
+            all.retain(|at| last.index < at.log_id.index);
+            all.insert(0, membership);
+        });
     }
 
     #[inline]

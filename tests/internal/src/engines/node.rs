@@ -196,6 +196,13 @@ impl Node {
         {
             self.requested_zones.insert(*request, *zones);
         }
+        // Other members leave no address, so that a missing address of a former member shows.
+        if let Input::Receive { from, .. }
+        | Input::InstallSnapshot { snapshot: InstallSnapshot { leader: from, .. }, .. } = input
+            && (!engine.membership().is_member(from) || engine.leader() == Some(from))
+        {
+            engine.set_return_address(from, ());
+        }
         engine.step(now, input);
     }
 

@@ -257,6 +257,10 @@ impl Oracle {
     pub fn saw_message(&mut self, nodes: &BTreeMap<u64, Node>, from: u64, to: u64, message: &Message<Test>) {
         let (sender, term) = (&nodes[&from], message.term);
         sender.durable().check_message(to, message).unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(
+            sender.engine().address(to).is_some(),
+            "node {from} has no address of node {to}, for {message:?}"
+        );
         match &message.body {
             Body::VoteRequest { kind: VoteKind::Normal | VoteKind::Transfer, .. } => {
                 self.promises_vote(from, term, from);

@@ -238,3 +238,12 @@ fn departing_leader_is_replaced_within_a_heartbeat() {
         }
     }
 }
+
+/// The leader notifies a running node, and any member responds to one that was cut off.
+#[test]
+fn members_keep_the_address_of_a_removed_node() {
+    let cluster = removed_while_partitioned(Config::default());
+    for id in [1, 2] {
+        assert!(cluster.node(id).engine().address(3).is_some(), "node {id}");
+    }
+}

@@ -148,6 +148,7 @@ impl<C: TypeConfig> Log<C> {
             tail: Tail::new(last.index + 1),
             sizes: Sizes::new(last.index),
             memberships: vec![applied.membership.clone()],
+            former_addresses: Vec::new(),
         };
         log.memberships.extend(recovered.memberships.iter().cloned());
         // The first term start may just continue the term of the purged entry.

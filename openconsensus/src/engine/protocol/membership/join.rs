@@ -47,6 +47,12 @@ pub(crate) struct NewcomerCheck<C: TypeConfig> {
     pub(crate) nodes: BTreeMap<C::NodeId, C::Node>,
 }
 
+impl<C: TypeConfig> Joining<C> {
+    pub(in crate::engine::protocol) fn pending_address(&self, id: C::NodeId) -> Option<&C::Node> {
+        self.pending.get(&id)
+    }
+}
+
 impl<C: TypeConfig> Fingerprinted<C> for Joining<C> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>) {
         // The id determines the purpose.
@@ -159,13 +165,6 @@ impl<C: TypeConfig> Engine<C> {
         let membership = self.log.membership();
         let is_first_leader = |store: StoreId| store.bits() == membership.cluster().bits();
         membership.store(id).is_some_and(|store| self.is_on_host || is_first_leader(store))
-    }
-
-    /// The address of a member, or of a node that is about to join.
-    #[inline(always)]
-    pub fn address(&self, id: C::NodeId) -> Option<&C::Node> {
-        let joining_node = || self.joining.as_ref().and_then(|joining| joining.pending.get(&id));
-        self.log.membership().node(id).or_else(joining_node)
     }
 
     /// Starts the handshake with `nodes`. It lasts until all have responded, or for two maximum election timeouts.
