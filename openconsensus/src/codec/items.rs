@@ -2,7 +2,8 @@
 //!
 //! The decoded value is encoded again. Sets and maps may reorder their items, so the lengths of all collections at one path are compared
 //! together. A conversion may shorten a collection without a loss, for example to totals. So a suspect is decoded once more with each
-//! item twice: only a type that drops items returns the same value.
+//! item twice: only a type that drops items returns the same value. A migration that reads a struct as a map does too, so a map
+//! counts only if one of its entries has no effect on the value.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +41,8 @@ impl<'a> Walk<'a> {
                 path.each_ref().map(|all| Vec::from_iter(all.iter().copied().filter(is_filled)));
             !stored.is_empty()
                 && stored != kept
-                && (suspects(&stored, &kept).any(|suspect| self.probe(suspect))
-                    && !is_converted(&stored, &kept, kind)
+                && (suspects(&stored, &kept)
+                    .any(|suspect| self.probe(suspect) && !self.is_merged(suspect, &kept))
                     || paths_below([stored, kept], kind).into_iter().any(|path| self.compare(path)))
         };
         [Kind::Array, Kind::Map].into_iter().any(has_loss)
@@ -49,23 +50,32 @@ impl<'a> Walk<'a> {
 
     /// Whether the type reads `collection`, and drops its items if they repeat. A struct rejects a repeated field or a missing one.
     fn probe(&mut self, collection: Raw<'a>) -> bool {
-        let digest = |times| {
-            let probe = self.stored.replace(collection, &collection.repeat(times));
-            (self.recode)(&probe).map(|kept| Raw(&kept).digest())
-        };
         self.probes += 1;
+        let digest = |times| self.digest_with(collection, &collection.repeat(times));
         self.probes <= PROBES_MAX
             && digest(2) == Some(self.kept)
             && digest(0).is_some_and(|empty| empty != self.kept)
     }
-}
 
-/// Whether a kept map has a value that no stored one has. A migration may read a struct as a map, and merge its fields.
-fn is_converted(stored: &[Raw<'_>], kept: &[Raw<'_>], kind: Kind) -> bool {
-    let values = |maps: &[Raw<'_>]| {
-        BTreeSet::from_iter(maps.iter().flat_map(|map| map.entries()).map(|it| it.1.digest()))
-    };
-    kind == Kind::Map && !values(kept).is_subset(&values(stored))
+    /// Whether each entry of the map `suspect` counts, although the `kept` maps are shorter. A migration may read a struct as a map,
+    /// and merge its fields.
+    fn is_merged(&self, suspect: Raw<'a>, kept: &[Raw<'a>]) -> bool {
+        // If keys collide, two of any so many entries do.
+        let count = suspect.len().min(kept.iter().map(|map| map.len() + 1).max().unwrap_or(0));
+        if suspect.kind() != Kind::Map || FIELDS_MAX + 1 < count || has_duplicates(suspect) {
+            return false;
+        }
+        let digest = |is_kept: &dyn Fn(usize) -> bool| self.digest_with(suspect, &suspect.filter(is_kept));
+        // A field that equals its default has no effect either, not even alone.
+        let empty = digest(&|_| false);
+        !(0..count)
+            .any(|entry| digest(&|at| at != entry) == Some(self.kept) && digest(&|at| at == entry) != empty)
+    }
+
+    /// The digest of the value that is decoded if `other` takes the place of `part`.
+    fn digest_with(&self, part: Raw<'a>, other: &[u8]) -> Option<u64> {
+        (self.recode)(&self.stored.replace(part, other)).map(|kept| Raw(&kept).digest())
+    }
 }
 
 /// The collections of `stored` that may have become shorter.

@@ -66,6 +66,13 @@ impl<'a> Raw<'a> {
         [&[marker][..], &((self.len() * times) as u32).to_be_bytes(), &items.repeat(times)].concat()
     }
 
+    /// This map, with the entries at the positions that `is_kept` selects.
+    pub(super) fn filter(self, is_kept: &dyn Fn(usize) -> bool) -> Vec<u8> {
+        let kept = self.entries().enumerate().filter(|(at, _)| is_kept(*at));
+        let parts = Vec::from_iter(kept.flat_map(|(_, (key, value))| [key.0, value.0]));
+        [&[0xdf][..], &((parts.len() / 2) as u32).to_be_bytes(), &parts.concat()].concat()
+    }
+
     /// This value, with `other` in place of `part`, which is a slice of it.
     pub(super) fn replace(self, part: Self, other: &[u8]) -> Vec<u8> {
         let start = part.0.as_ptr().addr() - self.0.as_ptr().addr();

@@ -502,6 +502,36 @@ fn a_map_is_rejected_if_it_drops_a_duplicate_key() {
 }
 
 #[test]
+fn keys_that_become_equal_are_rejected_although_the_values_change_too() {
+    /// Its keys ignore case, and its values have become floats. It adds up those of equal keys if `SUMS`.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(from = "BTreeMap<String, f64>")]
+    struct Caseless<const SUMS: bool>(BTreeMap<String, f64>);
+    impl<const SUMS: bool> From<BTreeMap<String, f64>> for Caseless<SUMS> {
+        fn from(stored: BTreeMap<String, f64>) -> Self {
+            let mut merged = BTreeMap::new();
+            for (key, value) in stored {
+                let kept = merged.entry(key.to_lowercase()).or_default();
+                *kept = if SUMS { *kept + value } else { value };
+            }
+            Self(merged)
+        }
+    }
+    for others in [0, 10, 63, 64, 500] {
+        let mut stored: Value = (0..others).map(|n| (n.to_string(), n + 1)).collect();
+        stored["zz"] = json!(7);
+        assert!(read!(Caseless<false>, stored, 1).is_ok(), "{others} others");
+        for value in [0, 7, 8] {
+            stored["zZ"] = json!(value);
+            let result = read!(Caseless<false>, stored, 1);
+            assert!(result.is_err_and(|error| error.0.contains("drop items")), "{others} others, {value}");
+        }
+    }
+    let total = Caseless([("a".into(), 3.0)].into());
+    assert_eq!(read!(Caseless<true>, json!({ "a": 1, "A": 2 }), 1), Ok(total));
+}
+
+#[test]
 fn a_list_may_shrink_without_a_loss() {
     types! {
         #[serde(from = "Vec<u64>")]
@@ -547,6 +577,15 @@ fn a_struct_that_is_migrated_as_json_is_not_taken_for_a_map() {
         struct Lenient {
             name: String,
         }
+        #[serde(from = "BTreeMap<String, String>")]
+        struct Joined {
+            name: String,
+        }
+    }
+    impl From<BTreeMap<String, String>> for Joined {
+        fn from(old: BTreeMap<String, String>) -> Self {
+            Self { name: old.into_values().chain([".".into()]).collect() }
+        }
     }
     impl TryFrom<Value> for Person {
         type Error = &'static str;
@@ -564,4 +603,6 @@ fn a_struct_that_is_migrated_as_json_is_not_taken_for_a_map() {
     let old = json!({ "first": "a", "last": "b" });
     assert_eq!(read!(Person, old, 1), Ok(Person { name: "a b".into() }));
     assert_eq!(read!(Lenient, old, 1), Ok(Lenient { name: "a b".into() }));
+    // A field that equals its default changes nothing, and yet is not lost.
+    assert_eq!(read!(Joined, json!({ "first": "a", "last": "" }), 1), Ok(Joined { name: "a.".into() }));
 }
