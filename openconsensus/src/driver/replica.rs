@@ -87,6 +87,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     comparisons: Option<Box<Comparisons<C>>>,
     /// How many this node has led.
     comparisons_led: u32,
+    dispute_backoff: compare::DisputeBackoff,
     /// When the wait for the next periodic comparison began. On a host, only a change of the state begins it.
     uncompared_since: Option<Instant>,
     /// The next timeout of the engine or of a client.
@@ -171,6 +172,7 @@ impl<C: TypeConfig> Replica<C> {
             peers: Peers::new(engine.membership_at().clone()),
             comparisons: None,
             comparisons_led: 0,
+            dispute_backoff: compare::DisputeBackoff::default(),
             uncompared_since: None,
             timeout: Some(now),
             clock_jumps: None,

@@ -21,6 +21,7 @@ use crate::types::compare::{Comparison, Layouts};
 use crate::types::{Index, Term, TypeConfig};
 
 use super::{Replica, earliest};
+pub(super) use automatic::DisputeBackoff;
 use coordinator::{Coordinator, Outgoing, silence_max};
 
 /// A node's comparison state, allocated only while one lasts.

@@ -33,15 +33,16 @@ impl<C: TypeConfig> Engine<C> {
         if self.disputed_at.is_some() { self.as_leader().is_none() } else { self.has_diverged() }
     }
 
-    /// Whether this node leads with a disputed state, and a peer that responds has no verdict, so that it serves too.
+    /// If this node leads with a disputed state: how many peers respond and have no verdict, so that they serve too.
     #[inline]
-    pub(crate) fn has_peer_outside_dispute(&self, now: Instant) -> bool {
-        let Some(view) = self.disputed_at.and_then(|_| self.view(now)) else { return false };
-        view.leader.peers.iter().any(|(id, peer)| {
-            !self.log.membership().is_witness(*id)
+    pub(crate) fn peers_outside_dispute(&self, now: Instant) -> usize {
+        let Some(view) = self.disputed_at.and_then(|_| self.view(now)) else { return 0 };
+        let outside = view.leader.peers.iter().filter(|(id, peer)| {
+            !self.log.membership().is_witness(**id)
                 && peer.is_alive_within(self.config.election_timeout_ms, now)
-                && view.condition(*id).is_some_and(|it| !it.has_diverged())
-        })
+                && view.condition(**id).is_some_and(|it| !it.has_diverged())
+        });
+        outside.count()
     }
 
     /// Whether a crash could still lose the verdict.

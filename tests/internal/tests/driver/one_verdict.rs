@@ -337,6 +337,31 @@ fn member_that_has_missed_a_dispute_is_compared_when_it_returns() {
 }
 
 #[test]
+fn leader_backs_off_while_a_member_can_get_no_verdict_in_a_dispute() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let disks = Disks::new(&sim);
+        let cluster = SimCluster::of_voters(&sim, 3, options(Some(0)), disks.clone()).await;
+        sim.world().let_pass(INTERVAL).await;
+        let led = cluster.leader().await;
+        let (extras, upgraded) = ([(1, 1), (2, 2), (3, 3)].into(), led % 3 + 1);
+        *disks.facts.lock().unwrap() = Facts { extras, upgraded: [upgraded].into(), ..Facts::default() };
+        cluster.raft(led).compare_replicas(Duration::from_mins(1)).await.unwrap();
+        sim.world().let_pass(Duration::from_mins(4)).await;
+        let scans = disks.facts.lock().unwrap().scans.iter().filter(|(_, id, _)| *id == led).count();
+        assert_eq!(scans, 4, "the call, and comparisons after 30, 90 and 210 s");
+        assert!(shows_fault(&cluster.raft(led)) && !shows_fault(&cluster.raft(upgraded)));
+
+        // The member returns with the types of the others.
+        cluster.kill(upgraded);
+        disks.facts.lock().unwrap().upgraded.clear();
+        sim.world().let_pass(Duration::from_secs(31)).await;
+        cluster.repair().await;
+        Verdict::Disputed { led }.check(&cluster, "after the return").await;
+    });
+}
+
+#[test]
 fn digests_of_values_are_compared_hourly_by_default() {
     let sim = Sim::new(1);
     sim.run(async {

@@ -19,8 +19,32 @@ use crate::types::TypeConfig;
 /// How long members may take to catch up and compute their digests, unless the interval is longer.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
-/// The interval while a member serves that has missed a comparison without a majority.
+/// The first interval while a member serves that has missed a comparison without a majority.
 const INTERVAL_IN_DISPUTE: Duration = Duration::from_secs(30);
+
+/// Doubles that interval with each comparison, because a member without a digest, or with other types, gets no verdict from any.
+#[derive(Default)]
+pub(in crate::driver::replica) struct DisputeBackoff {
+    /// How many members were outside the dispute at the latest visit.
+    outside: usize,
+    doublings: u8,
+}
+
+impl DisputeBackoff {
+    /// A member that returns may have been upgraded, or not compared yet, so the interval starts over.
+    #[inline]
+    fn interval(&mut self, outside: usize) -> Option<Duration> {
+        if std::mem::replace(&mut self.outside, outside) < outside {
+            self.doublings = 0;
+        }
+        (0 < outside).then(|| INTERVAL_IN_DISPUTE * (1 << self.doublings))
+    }
+
+    /// The longest interval is about a day and a half.
+    fn on_comparison(&mut self) {
+        self.doublings = (self.doublings + 1).min(12);
+    }
+}
 
 impl<C: TypeConfig> Replica<C> {
     /// Bytes can differ although values are equal, so only a digest of values has a default.
@@ -44,8 +68,8 @@ impl<C: TypeConfig> Replica<C> {
     #[inline]
     pub(super) fn poll_interval(&mut self, now: Instant) -> Option<Instant> {
         let mut interval = self.compare_interval();
-        if self.engine.has_peer_outside_dispute(now) {
-            interval = Some(interval.map_or(INTERVAL_IN_DISPUTE, |it| it.min(INTERVAL_IN_DISPUTE)));
+        if let Some(in_dispute) = self.dispute_backoff.interval(self.engine.peers_outside_dispute(now)) {
+            interval = Some(interval.map_or(in_dispute, |it| it.min(in_dispute)));
             self.uncompared_since.get_or_insert(now);
         }
         let due = self.uncompared_since.zip(interval).map(|(since, interval)| since + interval);
@@ -61,7 +85,8 @@ impl<C: TypeConfig> Replica<C> {
         let is_postponed = self.leads_others() && !is_wanted;
         self.uncompared_since = (self.hosted.is_none() || is_postponed).then_some(now);
         if is_wanted {
-            self.compare_automatically(now + TIMEOUT.max(interval?));
+            self.dispute_backoff.on_comparison();
+            self.compare_automatically(now + TIMEOUT.max(self.compare_interval().unwrap_or_default()));
         }
         Some(now)
     }
