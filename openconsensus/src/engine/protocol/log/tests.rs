@@ -105,7 +105,7 @@ fn tail_bytes_count_cached_entries() {
     assert_eq!(log.tail_bytes(), all);
     log.commit_to(3);
     log.dispatched_to(3);
-    log.shrink_tail(0);
+    log.shrink_tail(0, 3);
     assert_eq!(log.tail_bytes(), 0);
 }
 
