@@ -59,7 +59,7 @@
 //! never applied, or its outcome is unknown. That holds on a follower too, and whatever the order of the messages.
 //!
 //! The replies alone do not tell that. [`Reply::Appended`] only gives the log id of the first command. A command has succeeded if the entry
-//! applied at its index has that term; with another term it will never be applied. On a follower, that entry may be applied before the reply
+//! applied at its index has that term; with another term it will never be applied. On a follower, that entry may be applied before a slow reply
 //! arrives, or arrive within a snapshot. [`Reply::NotLeader`] and [`Reply::Busy`] mean that nothing was appended. A read may be served once the
 //! index in its [`Reply::ReadReady`] is applied.
 //!
@@ -110,7 +110,8 @@
 //! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety needs no clock.
 //! * Keeping bulk data from delaying heartbeats, as a [`RaftNetwork`](crate::RaftNetwork) does.
 //! * Dropping the engine after a panic.
-//! * Identifying senders. The network must not deliver messages addressed to another node or cluster.
+//! * Identifying senders. The network must not deliver messages addressed to another node or cluster. Send the node's own address with
+//!   each message and snapshot, and pass it to the recipient's [`Engine::set_return_address`].
 //!
 //! # A complete node
 //!
