@@ -141,7 +141,8 @@ pub struct Engine<C: TypeConfig> {
     disputed_at: Option<Index>,
     /// Replies that wait for a write to become durable.
     held_replies: Vec<HeldReply<C>>,
-    /// The latest id given to a campaign, read or snapshot. Ids expose stale responses.
+    /// The latest id given to a campaign, read or snapshot. Ids expose stale responses. They start at random, so that a response
+    /// to a request from before a restart matches no new request.
     last_id: u64,
     /// A random id that distinguishes this process's forwarded requests from those sent before a restart.
     process: u64,
@@ -264,9 +265,8 @@ impl<C: TypeConfig> Engine<C> {
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
         let (log, is_split_off) = Self::validate(&config, &mut recovered)?;
         let (policy, mut rng) = (Policy::new(now, &log), Rng::new(recovered.seed));
-        // Ids start at random, so that a response to a request from before a restart matches no new request.
         let last_id = rng.next_u64() >> 1;
-        let mut engine = Self {
+        let engine = Self {
             promise: Promise::after_start(&config, &recovered, &log, now).map(Box::new),
             config,
             id: recovered.id,
@@ -330,8 +330,7 @@ impl<C: TypeConfig> Engine<C> {
             always_forwards: false,
             failed: false,
         };
-        engine.begin(now, is_split_off);
-        Ok(engine)
+        Ok(engine.begin(now, is_split_off))
     }
 
     /// Returns the log, and whether this is the first start in a split-off group, whose hard state it fills in.
@@ -352,7 +351,7 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Sets the timers of a node that has just started, and sends its first messages.
-    fn begin(&mut self, now: Instant, is_split_off: bool) {
+    fn begin(mut self, now: Instant, is_split_off: bool) -> Self {
         self.restart_election_timer(now);
         if is_split_off {
             self.start_first_term(now);
@@ -365,6 +364,7 @@ impl<C: TypeConfig> Engine<C> {
         self.hold_recovered_log();
         self.wake_others();
         self.check_now();
+        self
     }
 
     /// Supplies the sizes of the recovered entries, which otherwise count as zero towards the limits in bytes. `runs` divides the log
