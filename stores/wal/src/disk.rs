@@ -67,6 +67,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
         None
     }
 
+    /// The size of the whole disk, if it is known. Called before a log is created.
+    fn size_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether a file may have been removed, renamed or replaced since the last call. If so, the log looks up the
     /// [id](Self::file_id) of each segment. Called after each write, and every second while the log is idle.
     ///

@@ -52,6 +52,7 @@ mod seal;
 mod segment;
 mod segment_pool;
 mod shared;
+mod space;
 mod threads;
 mod torn_tail;
 mod witness;

@@ -18,6 +18,7 @@ use crate::seal;
 use crate::segment::{BlockReader, OpenSegment, Segment};
 use crate::segment_pool::{Fill, SegmentAllocator, SegmentPool, write_zeros};
 use crate::shared::{Group, Shared};
+use crate::space;
 use crate::writer::Writer;
 
 /// What recovery found when a log was opened.
@@ -85,8 +86,6 @@ pub(crate) fn open<D: Disk>(
     accept(found.as_ref())?;
     found.as_ref().map_or(Ok(()), |scan| sync_existing(&*disk, scan))?;
     remove_leftovers(&*disk)?;
-    let used_bytes = found.iter().flat_map(|scan| &scan.segments).map(|segment| segment.bytes).sum();
-    let options = &options.for_space(disk.free_bytes().map(|free| free.saturating_add(used_bytes)));
     let is_new = found.is_none();
     let scan = match found {
         Some(scan) => scan,
@@ -131,6 +130,8 @@ fn check_options(owner: &Owner<'_>, options: &WalOptions) -> io::Result<()> {
 
 /// Creates an empty log of one segment.
 fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Result<Scan, OpenError> {
+    let checked = disk.size_bytes().map_or(Ok(()), |bytes| space::check_disk(bytes, options.segment_bytes));
+    checked.map_err(|error| About(&disk.path("")).io(error))?;
     let header = SegmentHeader {
         log: disk.unique_number(),
         number: 1,
@@ -144,7 +145,7 @@ fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Re
     let begin = frame(header.id(), frame_header, &begin_body(0, &[]));
     let path = disk.path(&segment_name(1));
     let files = Arc::new(FileCache::new(disk.clone()));
-    let created = SegmentAllocator::new(files, header, 1).allocate(&begin, Fill::Write, &|| true);
+    let created = SegmentAllocator::new(files, header, 1, 0).allocate(&begin, Fill::Write, &|| true);
     created.map_err(|error| About(&path).io(error))?;
     scan(&**disk, Some(owner))?.ok_or_else(|| About(&path).damaged("it disappeared after its creation"))
 }
@@ -213,6 +214,7 @@ fn resume<D: Disk>(
 ) -> Result<Opened, OpenError> {
     let Scan { header, segments, spares, groups, live_bytes, end, .. } = scan;
     let next_number = spares.last().or(segments.last()).map_or(1, |segment| segment.id.number + 1);
+    let stored_bytes = segments.iter().chain(&spares).map(|segment| segment.bytes).sum();
     // New segments use the current `segment_bytes`, which may differ from that of existing ones.
     let header = SegmentHeader { segment_bytes: options.segment_bytes, ..header };
     let open =
@@ -223,7 +225,7 @@ fn resume<D: Disk>(
     let active: Arc<dyn DiskFile> = Arc::new(open_file(&*disk, last)?);
     files.preload(older);
     files.insert(last, active.clone());
-    let mut allocator = SegmentAllocator::new(files.clone(), header, next_number);
+    let mut allocator = SegmentAllocator::new(files.clone(), header, next_number, stored_bytes);
     allocator.prepare();
     let pool = Arc::new(SegmentPool::new(allocator, spares, options));
     let group = |(id, state)| (id, Arc::new(Group { id, state: Mutex::new(state), ..Group::default() }));

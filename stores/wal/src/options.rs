@@ -6,8 +6,8 @@ use std::io;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// The size of a segment. Larger ones are allocated less often and removed later. There are at least two, and an
-    /// oversized entry extends its segment. 64 KiB to 1 GiB; default 64 MiB. On a small disk, new segments take at most
-    /// 1/32 of the space that is available to the log when it opens, or 1 MiB.
+    /// oversized entry extends its segment. 64 KiB to 1 GiB; default 64 MiB. On a small disk, a new segment takes at most
+    /// 1/64 of the space that is available to the log, or 1 MiB. A new log needs a disk of 32 MiB, or of 32 segments if that is less.
     pub segment_bytes: u64,
     /// The minimum number of preallocated spare segments. Writes use them without waiting, even on a full disk. 1 to
     /// 64; default 1.
@@ -43,17 +43,6 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Fits the segments to the `available` bytes. The size is a power of two, so that most restarts keep it.
-    pub(crate) fn for_space(&self, available: Option<u64>) -> Self {
-        /// Even a log without entries may keep seven segments: four full ones before it relocates, the
-        /// active one, and two spares. They must fit into a quarter of the space.
-        const SPACE_DIVISOR: u64 = 32;
-        /// Smaller segments would be allocated too often.
-        const BYTES_MIN: u64 = 1 << 20;
-        let limit = available.map_or(u64::MAX, |bytes| 1 << (bytes / SPACE_DIVISOR).max(BYTES_MIN).ilog2());
-        Self { segment_bytes: self.segment_bytes.min(limit), ..self.clone() }
-    }
-
     /// Checks that every option is within its range. Opening a log calls this.
     ///
     /// # Errors

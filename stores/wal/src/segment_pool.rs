@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::io::IoSlice;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use openconsensus::FreeSpace;
@@ -14,6 +15,7 @@ use crate::format::{SegmentHeader, segment_name, temporary_name};
 use crate::options::WalOptions;
 use crate::queue::lock;
 use crate::segment::{AnyDisk, OpenSegment, Segment};
+use crate::space;
 
 /// The size of each write when zero-filling.
 const ZEROS_BYTES: usize = 256 << 10;
@@ -42,6 +44,12 @@ pub(crate) struct SegmentAllocator {
     /// The template for new segment headers.
     header: SegmentHeader,
     next_number: u64,
+    /// The configured size of a segment. The template has less if the disk is small.
+    segment_bytes_max: u64,
+    /// The size of all segments, also the spare and obsolete ones.
+    stored_bytes: u64,
+    /// The free space at the latest measurement, if it is known.
+    free_bytes: Option<u64>,
     /// An empty file, opened in advance, so that the next allocation works even if the process has run out of file
     /// descriptors.
     prepared: Option<Arc<dyn DiskFile>>,
@@ -51,8 +59,35 @@ pub(crate) struct SegmentAllocator {
 const TEMPORARY_NUMBER: u64 = 0;
 
 impl SegmentAllocator {
-    pub(crate) fn new(files: Arc<FileCache>, header: SegmentHeader, next_number: u64) -> Self {
-        Self { disk: files.disk().clone(), files, header, next_number, prepared: None }
+    pub(crate) fn new(
+        files: Arc<FileCache>,
+        header: SegmentHeader,
+        next_number: u64,
+        stored_bytes: u64,
+    ) -> Self {
+        let (disk, segment_bytes_max) = (files.disk().clone(), header.segment_bytes);
+        let mut allocator = Self {
+            disk,
+            files,
+            header,
+            next_number,
+            segment_bytes_max,
+            stored_bytes,
+            free_bytes: None,
+            prepared: None,
+        };
+        allocator.measure();
+        allocator
+    }
+
+    /// Reads the free space, and fits the next segments to it.
+    fn measure(&mut self) {
+        self.free_bytes = self.disk.free_bytes();
+        self.header.segment_bytes = space::segment_bytes(self.segment_bytes_max, self.available_bytes());
+    }
+
+    fn available_bytes(&self) -> u64 {
+        self.free_bytes.map_or(u64::MAX, |free| free.saturating_add(self.stored_bytes))
     }
 
     /// Tries to open the file for the next segment. A failure matters only once the file is needed.
@@ -87,9 +122,10 @@ impl SegmentAllocator {
         is_wanted: &dyn Fn() -> bool,
     ) -> io::Result<OpenSegment> {
         let allocated = self.create_blank(first_frame, fill, is_wanted);
-        if allocated.is_err() {
+        match &allocated {
+            Ok(new) => self.stored_bytes += new.segment.bytes,
             // Free the space of the partial file, since the disk may be full.
-            let _ = self.disk.remove(&temporary_name(TEMPORARY_NUMBER));
+            Err(_) => drop(self.disk.remove(&temporary_name(TEMPORARY_NUMBER))),
         }
         allocated
     }
@@ -211,6 +247,8 @@ pub(crate) struct SegmentPool {
     spares_max: usize,
     /// Measured after each step.
     pub(crate) free_space: Option<FreeSpace>,
+    /// The free space plus the size of all segments, as of the same time.
+    available_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -238,7 +276,8 @@ impl State {
 impl SegmentPool {
     pub(crate) fn new(allocator: SegmentAllocator, spares: Vec<OpenSegment>, options: &WalOptions) -> Self {
         Self {
-            free_space: allocator.disk.free_bytes().map(FreeSpace::new),
+            free_space: allocator.free_bytes.map(FreeSpace::new),
+            available_bytes: allocator.available_bytes().into(),
             allocator: Mutex::new(allocator),
             state: Mutex::new(State { spares: spares.into(), ..State::default() }),
             changed: Condvar::new(),
@@ -277,7 +316,9 @@ impl SegmentPool {
 
     fn step(&self, allocator: &mut SegmentAllocator) -> io::Result<()> {
         let result = self.retire_or_allocate(allocator);
-        if let Some((gauge, bytes)) = self.free_space.as_ref().zip(allocator.disk.free_bytes()) {
+        allocator.measure();
+        self.available_bytes.store(allocator.available_bytes(), Ordering::Relaxed);
+        if let Some((gauge, bytes)) = self.free_space.as_ref().zip(allocator.free_bytes) {
             gauge.set(bytes);
         }
         result
@@ -303,7 +344,8 @@ impl SegmentPool {
         allocator.files.close(&old);
         let mut state = lock(&self.state);
         match retire {
-            Ok(recycled) => state.spares.extend(recycled),
+            Ok(Some(recycled)) => state.spares.push_back(recycled),
+            Ok(None) => allocator.stored_bytes -= old.bytes,
             Err(error) => {
                 tracing::warn!(name: "wal.segment.stuck", segment = old.id.number, %error, "cannot remove an old segment; will retry");
                 state.obsolete.push_front(old);
@@ -331,6 +373,10 @@ impl SegmentPool {
                 done => has_failed |= done.is_err(),
             }
         }
+    }
+
+    pub(crate) fn available_bytes(&self) -> u64 {
+        self.available_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether [`take`](Self::take) would return without I/O.

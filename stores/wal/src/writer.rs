@@ -28,7 +28,7 @@ use crate::segment::{OpenSegment, Segment};
 use crate::segment_pool::{Fill, SegmentPool};
 use crate::shared::{Call, Group, Request, Shared};
 use crate::write_buffer::WriteBuffer;
-use crate::writer::relocate::Relocation;
+use crate::writer::relocate::{FullSegments, Relocation};
 
 /// The maximum size of a mark and its padding. Other writes leave this much free in a segment.
 const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * FRAME_HEADER_BYTES as u64;
@@ -76,6 +76,7 @@ pub(crate) struct Writer {
     is_in_doubt: bool,
     staged: Staged,
     live_bytes: LiveBytes,
+    full: FullSegments,
     /// The bytes written since the last relocation step.
     bytes_since_relocation: u64,
     relocation: Relocation,
@@ -128,6 +129,10 @@ impl Writer {
         options: &WalOptions,
     ) -> Self {
         let active = lock(&shared.segments).back().expect("a log has a segment").clone();
+        let mut full = FullSegments::default();
+        for older in lock(&shared.segments).iter().filter(|segment| segment.id != active.id) {
+            full.push(older, older.bytes);
+        }
         Self {
             shared,
             pool,
@@ -145,6 +150,7 @@ impl Writer {
             is_in_doubt: false,
             staged: Staged::default(),
             live_bytes,
+            full,
             bytes_since_relocation: 0,
             relocation: Relocation::default(),
             group_bytes_max: options.group_bytes_max,
@@ -231,6 +237,7 @@ impl Writer {
         let dropped: Vec<_> = segments.drain(..count).collect();
         drop(segments);
         if !dropped.is_empty() {
+            dropped.iter().for_each(|segment| self.full.pop(segment));
             self.pool.release_segments(dropped);
         }
     }
@@ -419,6 +426,7 @@ impl Writer {
         lock(&self.shared.segments).push_back(segment.clone());
         let previous = OpenSegment { segment: self.active.clone(), file: self.file.clone() };
         self.unsealed = Some((previous, self.end));
+        self.full.push(&self.active, self.end);
         (self.active, self.file) = (segment, file);
         self.end = SEGMENT_HEADER_BYTES as u64;
         self.push_frame(

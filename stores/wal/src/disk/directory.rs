@@ -138,9 +138,12 @@ impl Disk for Folder {
     }
 
     fn free_bytes(&self) -> Option<u64> {
+        self.size_bytes().and_then(|_| room::free_bytes(&self.path).ok())
+    }
+
+    fn size_bytes(&self) -> Option<u64> {
         // Some network file systems report a size of 0, and other platforms than Unix report `u64::MAX`.
-        let is_known = room::disk_bytes(&self.path).is_ok_and(|bytes| 0 < bytes && bytes < u64::MAX);
-        room::free_bytes(&self.path).ok().filter(|_| is_known)
+        room::disk_bytes(&self.path).ok().filter(|bytes| 0 < *bytes && *bytes < u64::MAX)
     }
 }
 

@@ -192,16 +192,6 @@ fn creation_on_a_full_disk_can_be_retried() {
     }
 }
 
-#[test]
-fn segments_shrink_on_a_small_disk() {
-    for (space, segment_bytes) in [(48 << 20, 1 << 20), (100 << 20, 2 << 20), (1 << 30, 4 << 20)] {
-        let disk = SimDisk::default();
-        disk.leave_space(space);
-        let _opened = open(&disk, 4 << 20).unwrap();
-        assert_eq!(disk.all_bytes().values().map(Vec::len).max(), Some(segment_bytes));
-    }
-}
-
 /// Blocks each fsync, and checks that the call stays pending.
 #[test]
 fn nothing_is_acknowledged_before_its_fsync() {

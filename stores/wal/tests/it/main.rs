@@ -15,6 +15,7 @@ mod model;
 mod opening;
 mod process;
 mod real_files;
+mod small_disks;
 mod stale;
 mod unsupported;
 mod wal_groups;

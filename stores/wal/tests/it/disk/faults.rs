@@ -30,6 +30,8 @@ pub(super) struct Faults {
     lies_from: Option<Time>,
     /// The capacity of the disk in bytes.
     pub(super) space: Option<u64>,
+    /// The size that the disk reports, which includes the files of other programs.
+    pub(super) size: Option<u64>,
     /// If set, randomly shortens reads.
     pub(super) short_reads: Option<fastrand::Rng>,
     /// The number of reads that succeed before all fail.

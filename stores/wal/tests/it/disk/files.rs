@@ -256,6 +256,15 @@ impl SimDisk {
         inner.faults.space = Some(inner.state.used_bytes() + bytes);
     }
 
+    /// Makes the disk report this size.
+    pub(crate) fn set_size(&self, bytes: u64) {
+        self.lock_state().faults.size = Some(bytes);
+    }
+
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.lock_state().state.used_bytes()
+    }
+
     /// Lifts the capacity limit.
     pub(crate) fn free_space(&self) {
         self.lock_state().faults.space = None;
@@ -368,6 +377,10 @@ impl Disk for SimDisk {
     fn free_bytes(&self) -> Option<u64> {
         let inner = self.lock_state();
         inner.faults.space.map(|space| space.saturating_sub(inner.state.used_bytes()))
+    }
+
+    fn size_bytes(&self) -> Option<u64> {
+        self.lock_state().faults.size
     }
 
     fn may_have_changed(&self) -> bool {
