@@ -83,7 +83,7 @@ settings! {
         #[allowed(1..=NUMBER_MAX, TRIGGER)]
         pub snapshot_after_entries: Option<u64>,
         /// Builds a snapshot after about this many applied bytes. The size of a recovered log is estimated. `None`
-        /// disables this trigger.
+        /// disables this trigger. A [small disk](crate::guide::sizing#disk) lowers it.
         #[default(Some(256 * MIB))]
         #[allowed(1..=NUMBER_MAX, TRIGGER)]
         pub snapshot_after_bytes: Option<u64>,
@@ -216,7 +216,8 @@ settings! {
         #[allowed(0..=50, "jitter must not more than double the snapshot rate")]
         pub snapshot_jitter_percent: u64,
         /// Caps the size of the entries that `log_keep_entries` retains. The size of a recovered log is estimated.
-        /// [`u64::MAX`] means no limit. A [host](crate::guide::groups#what-groups-share) may retain less.
+        /// [`u64::MAX`] means no limit. A [host](crate::guide::groups#what-groups-share) may retain less, and a
+        /// [small disk](crate::guide::sizing#disk) lowers any other value.
         #[default(128 * MIB)]
         pub log_keep_bytes: u64,
         /// How many entries that the snapshot covers may be retained for a peer that is slow, absent or receiving a

@@ -265,6 +265,7 @@ impl<C: TypeConfig> Replica<C> {
             self.compare_newcomers();
         }
         if is_due {
+            self.limit_log();
             self.expire_writes(round.now);
             self.requests.expire(round.now, &mut round.times);
         }

@@ -172,6 +172,7 @@ async fn start<C: TypeConfig>(
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
     let log_hold = LogHold::new(host_held, log.free_space());
     engine.limit_held_bytes(log_hold.limits(&config));
+    engine.limit_log_bytes(log_hold.log_bytes_max(engine.log_bytes()));
     engine.step(now, Input::TimeOfDay { time: wall.into() });
 
     let admission = Admission::new(&log, network);

@@ -3,15 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::config::ValidConfig;
+use crate::driver::shared::log_hold::{LOG_BYTES_MIN, log_share};
 use crate::storage::FreeSpace;
 use crate::types::GroupId;
-
-/// The logs may take this fraction (1/4) of the space that is available to them. The held log may take as much again, a shared log frees
-/// its space late, and snapshots and states need the remainder.
-const SPACE_DIVISOR: u64 = 4;
-
-/// A smaller budget would cause many snapshots, and free next to nothing.
-const BYTES_MIN: u64 = 16 << 20;
 
 /// If the free space is unknown, the logs may take as much as those of this many single nodes.
 const NODES_WITHOUT_GAUGE: u64 = 4;
@@ -66,11 +60,10 @@ impl LogBudget {
     pub(crate) fn excess(&self, allowance: u64) -> Vec<(GroupId, u64)> {
         let Usage { mut log_bytes, build_bytes } = self.total;
         let budget = match &self.free_space {
-            Some(free) => free.bytes().saturating_add(log_bytes) / SPACE_DIVISOR,
+            Some(free) => log_share(free, log_bytes),
             // With less, large states would be written again and again for a few entries.
-            None => allowance.saturating_add(build_bytes),
+            None => allowance.saturating_add(build_bytes).max(LOG_BYTES_MIN),
         };
-        let budget = budget.max(BYTES_MIN);
         if log_bytes <= budget {
             return Vec::new();
         }
@@ -102,13 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn largest_logs_compact_once_all_exceed_a_quarter_of_their_space() {
-        let free = FreeSpace::new(600 * MIB);
+    fn largest_logs_compact_once_all_exceed_a_tenth_of_their_space() {
+        let free = FreeSpace::new(1800 * MIB);
         let mut budget = logs(&[40, 100, 60], 0, Some(&free));
         assert_eq!(budget.excess(0), []);
-        free.set(500 * MIB);
+        free.set(1550 * MIB);
         assert_eq!(budget.excess(0), [(2, 25 * MIB)]);
-        free.set(200 * MIB);
+        free.set(800 * MIB);
         assert_eq!(budget.excess(0), [(2, 25 * MIB), (3, 15 * MIB)]);
         budget.report(2, Usage::default(), None);
         budget.report(3, Usage::default(), None);
@@ -117,7 +110,7 @@ mod tests {
 
     #[test]
     fn large_state_is_not_written_while_small_ones_free_enough() {
-        let free = FreeSpace::new(500 * MIB);
+        let free = FreeSpace::new(1565 * MIB);
         let mut budget = logs(&[0, 60, 50], 0, Some(&free));
         budget.report(1, Usage { log_bytes: 100 * MIB, build_bytes: 4096 * MIB }, None);
         assert_eq!(budget.excess(0), [(2, 15 * MIB), (3, 50 * MIB / 4)]);

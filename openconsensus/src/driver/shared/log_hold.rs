@@ -1,4 +1,4 @@
-//! Derives the limit of a node's held log from the free disk space, and divides it among the nodes of a host.
+//! Derives the limits of a node's log from the free disk space, and divides that of the held log among the nodes of a host.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +9,17 @@ use crate::storage::FreeSpace;
 
 /// The held log may take this fraction (1/4) of the space that is available to it. Snapshots and the state need the remainder.
 const SPACE_DIVISOR: u64 = 4;
+
+/// The other entries may take this fraction (1/10), so that their files fit into a quarter: a log frees its space late.
+const LOG_SPACE_DIVISOR: u64 = 10;
+
+/// A smaller limit would cause many snapshots, and free next to nothing.
+pub(crate) const LOG_BYTES_MIN: u64 = 16 << 20;
+
+/// What the entries on a disk may take besides the held log, if they now take `log_bytes`.
+pub(crate) fn log_share(free: &FreeSpace, log_bytes: u64) -> u64 {
+    (free.bytes().saturating_add(log_bytes) / LOG_SPACE_DIVISOR).max(LOG_BYTES_MIN)
+}
 
 /// The sums of [`Held`] over the nodes of a host.
 #[derive(Default)]
@@ -36,6 +47,14 @@ impl LogHold {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.own == Held::default()
+    }
+
+    /// The [`log_share`] of a node that has its disk to itself. A host divides that share by itself.
+    pub(crate) fn log_bytes_max(&self, log_bytes: u64) -> u64 {
+        self.free_space
+            .as_ref()
+            .filter(|_| self.host.is_none())
+            .map_or(u64::MAX, |free| log_share(free, log_bytes))
     }
 
     /// Records how much the node holds.

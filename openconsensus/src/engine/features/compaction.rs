@@ -4,6 +4,7 @@ mod hold;
 mod needed;
 mod schedule;
 mod shared_disk;
+mod small_disk;
 
 use std::time::Instant;
 
@@ -30,10 +31,13 @@ pub(in crate::engine) struct Compaction<C: TypeConfig> {
     /// The host needs the space of the entries up to here, whatever the settings retain.
     released: Index,
     build_turn: BuildTurn,
+    /// What the disk of a single node has room for, besides the held log.
+    log_bytes_max: u64,
 }
 
-// Only the built-in driver sets or reads `hold`, `released` and `build_turn`. `needed` only delays a purge, and `next_work` follows from the log.
-fingerprint!(Compaction<C> { value: seed; nothing: hold, needed, next_work, released, build_turn });
+// Only the built-in driver sets or reads `hold`, `released`, `build_turn` and `log_bytes_max`.
+// `needed` only delays a purge, and `next_work` follows from the log.
+fingerprint!(Compaction<C> { value: seed; nothing: hold, needed, next_work, released, build_turn, log_bytes_max });
 
 impl<C: TypeConfig> Compaction<C> {
     pub(in crate::engine) fn new(seed: u64, now: Instant) -> Self {
@@ -44,6 +48,7 @@ impl<C: TypeConfig> Compaction<C> {
             next_work: Threshold::REACHED,
             released: 0,
             build_turn: BuildTurn::Always,
+            log_bytes_max: u64::MAX,
         }
     }
 }
@@ -86,7 +91,7 @@ impl<C: TypeConfig> Engine<C> {
         let snapshot = self.snapshots().last.index;
         let by_entries =
             snapshot.saturating_sub(self.kept_entries()).max(self.compaction.released.min(snapshot));
-        by_entries.max(self.log().sizes().start_of(self.config().tuning.log_keep_bytes, snapshot))
+        by_entries.max(self.log().sizes().start_of(self.kept_bytes(), snapshot))
     }
 }
 

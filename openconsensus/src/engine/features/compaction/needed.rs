@@ -206,7 +206,7 @@ impl<C: TypeConfig> Engine<C> {
     /// time for a report to arrive.
     fn oldest_unreported(&self) -> Index {
         let applied = self.log().applied().index;
-        let by_size = self.log().sizes().start_of(self.config().tuning.log_keep_bytes / 2, applied);
+        let by_size = self.log().sizes().start_of(self.kept_bytes() / 2, applied);
         by_size.max(applied.saturating_sub(self.config().log_keep_entries / 2))
     }
 

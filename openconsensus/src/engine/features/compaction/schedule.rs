@@ -83,7 +83,7 @@ impl<C: TypeConfig> Engine<C> {
             SnapshotPolicy::Proportional | SnapshotPolicy::Fixed => 0,
         };
         let mut next_index = last.saturating_add(trigger(config.snapshot_after_entries));
-        let mut next_bytes = trigger(config.snapshot_after_bytes);
+        let mut next_bytes = trigger(self.interval_bytes());
         let has_fired = next_index <= applied || next_bytes <= bytes;
         if next_bytes <= bytes {
             next_bytes = bytes_min;

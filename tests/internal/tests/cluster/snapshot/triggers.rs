@@ -98,7 +98,11 @@ impl Node {
     }
 
     async fn start(config: Config, log: MemLog<Sizes>, state: State) -> Self {
-        let (network, free) = (MemNetwork::new(1).node(1), FreeSpace::new(u64::MAX));
+        Self::start_with(config, log, state, FreeSpace::new(u64::MAX)).await
+    }
+
+    async fn start_with(config: Config, log: MemLog<Sizes>, state: State, free: FreeSpace) -> Self {
+        let network = MemNetwork::new(1).node(1);
         let gauged = FaultyLog::gauged(log.clone(), free.clone());
         let raft = Raft::start(1, config, TokioRuntime, network, gauged, state.clone()).await.unwrap();
         run_for_ms(1000).await;
@@ -141,6 +145,40 @@ async fn large_state_gets_its_snapshot_early_when_the_disk_fills() {
     node.free.set(4000 * MB);
     // The first write makes the node look at its disk.
     assert_eq!(node.builds_for(1, MB).await + node.builds_for(1, MB).await, 1);
+}
+
+/// Writes 600 MB to a node whose log has `disk_mb` to itself. Returns the most MB in that log, and the number of snapshots.
+async fn peak_and_builds(config: Config, disk_mb: u64) -> (u64, u64) {
+    let state = State { bytes: MB, disk: Arc::default() };
+    let node = Node::start_with(config, MemLog::new(), state, FreeSpace::new(disk_mb * MB)).await;
+    node.raft.initialize([(1, ())].into()).await.unwrap();
+    let (mut peak, mut builds) = (0, 0);
+    for _ in 0..600 {
+        builds += node.builds_for(1, MB).await;
+        let state = node.log.state();
+        let used_mb = state.last.index - state.purged.index;
+        node.free.set(disk_mb.saturating_sub(used_mb) * MB);
+        peak = peak.max(used_mb);
+    }
+    (peak, builds)
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_takes_a_tenth_of_a_small_disk() {
+    for disk_mb in [256, 450, 2000] {
+        let (peak, builds) = peak_and_builds(Config::default(), disk_mb).await;
+        assert!((disk_mb / 12..=disk_mb / 10 + 2).contains(&peak), "{peak} of {disk_mb} MB");
+        assert!(builds <= 600 * 17 / disk_mb, "{builds} builds with {disk_mb} MB");
+    }
+    let (peak, builds) = peak_and_builds(Config::default(), 5000).await;
+    assert!(370 < peak && builds == 2, "a larger disk has room for the settings: {peak} MB, {builds} builds");
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_disk_purges_no_log_that_is_retained_without_a_limit() {
+    let mut config = Config { log_keep_entries: u64::MAX, ..Config::default() };
+    (config.tuning.log_keep_bytes, config.tuning.log_hold_entries_max) = (u64::MAX, u64::MAX);
+    assert!(600 <= peak_and_builds(config, 1000).await.0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -56,7 +56,7 @@ async fn peak_of_logs(fleet: &Fleet) -> u64 {
 
 #[test]
 fn logs_of_busy_and_idle_groups_stay_within_their_budget() {
-    for (has_gauge, budget) in [(true, 256 * MIB), (false, 1536 * MIB)] {
+    for (has_gauge, budget) in [(true, 1024 * MIB / 10), (false, 1536 * MIB)] {
         with(defaults(), async |fleet| {
             let device = fleet.disks[&1].lock().device.clone();
             device.set_capacity(1024 * MIB);
@@ -80,7 +80,7 @@ fn host_whose_logs_fill_its_disk_compacts_them_at_its_start() {
         assert!(1024 * MIB <= device.used_bytes());
         device.add_gauge();
         fleet.restart(1).await;
-        fleet.soon("the compaction", || device.used_bytes() <= 256 * MIB).await;
+        fleet.soon("the compaction", || device.used_bytes() <= 1024 * MIB / 10).await;
     });
 }
 
