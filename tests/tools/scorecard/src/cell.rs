@@ -51,6 +51,8 @@ const DEFAULT: &[Block] = &[
      &[&[Plain]]),
     (&[HotGroup, HostReturns, HandOver, DatabaseHangs, WrongAddress, FillDisk, NeededSnapshot], &[&[Plain]]),
     (&[HandOver], &[&[PeerDiskHung]]),
+    (&[FillDisk], &[&[SmallDisk], &[GigabyteStates]]),
+    (&[Drain, RemoveAfterCrash, LongBuilds, LongInstalls, SlowHost, SlowReceivers, HandOverToBusy], &[&[Plain]]),
 ];
 
 #[rustfmt::skip]

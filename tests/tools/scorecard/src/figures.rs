@@ -18,11 +18,12 @@ pub(crate) enum Figure {
     Failed,
     /// Changes of leader. After a hand-over, also those that an even spread would still take.
     Leaders,
-    /// Calls of `build_snapshot`.
+    /// Calls of `build_snapshot`. If those of the neighbours are long, the most that a host runs at once.
     Builds,
-    /// Calls of `install_snapshot`.
+    /// Calls of `install_snapshot`, or likewise the most at once.
     Snapshots,
-    /// The most entries in one log. On a disk that can fill, the most KiB in all its logs.
+    /// The most entries in one log. On a disk that can fill, the most KiB in all its logs. Beside a slow host, the most KiB that
+    /// host 1 has in memory.
     Log,
     /// The kinds of health fault that were raised on healthy nodes.
     Faults,

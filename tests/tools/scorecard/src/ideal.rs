@@ -169,7 +169,14 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
         | Operation::DatabaseHangs
         | Operation::WrongAddress
         | Operation::FillDisk
-        | Operation::NeededSnapshot => unreachable!("{operation:?} has its own ideal"),
+        | Operation::NeededSnapshot
+        | Operation::Drain
+        | Operation::RemoveAfterCrash
+        | Operation::LongBuilds
+        | Operation::LongInstalls
+        | Operation::SlowHost
+        | Operation::SlowReceivers
+        | Operation::HandOverToBusy => unreachable!("{operation:?} has its own ideal"),
     }
 }
 
@@ -200,6 +207,9 @@ fn sickness_needs(it: &Surroundings) -> Needs {
             Sickness::HungDisk | Sickness::HungApply | Sickness::HungDatabase | Sickness::LosesEntries,
             _,
         )) => Needs { leader_losses: 1, outage: STALL_RECOVERY, ..moves },
+        Some((sickness @ (Sickness::ThinDisk | Sickness::ThinDownlink | Sickness::BusyDatabase), _)) => {
+            unreachable!("{sickness:?} is only for hosts")
+        }
         Some((Sickness::FailingBuild, _)) => Needs { decision: RETRY, ..moves },
     }
 }

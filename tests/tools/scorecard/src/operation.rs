@@ -91,6 +91,20 @@ pub(crate) enum Operation {
     /// Host 3 returns, and needs a snapshot in each group. Then host 2 crashes, which the neighbours do not use.
     /// It ends when the other groups have their quorum back.
     NeededSnapshot,
+    /// Host 2 has been down for a while. Host 1 is drained without successors, which no group may allow.
+    Drain,
+    /// Host 2 crashes, and the leaders are at once asked to remove host 3, which none may do.
+    RemoveAfterCrash,
+    /// The neighbours, whose states have gigabytes, are all due for a snapshot. It ends when they have one.
+    LongBuilds,
+    /// A host returns, and needs a snapshot of gigabytes in each neighbour. It ends when it has installed them.
+    LongInstalls,
+    /// The neighbours get writes one after the other, while one of their five hosts is down and another has a slow disk.
+    SlowHost,
+    /// Two hosts return over thin links, and need the neighbours' snapshots. Host 3 follows, and it ends when that has its own.
+    SlowReceivers,
+    /// Host 1 hands its leaderships over, while the database of host 3 works off the neighbours' backlog.
+    HandOverToBusy,
 }
 
 /// Commands that a follower misses.
@@ -150,7 +164,14 @@ impl Operation {
             | Self::DatabaseHangs
             | Self::WrongAddress
             | Self::FillDisk
-            | Self::NeededSnapshot => it = hosts::surroundings(self),
+            | Self::NeededSnapshot
+            | Self::Drain
+            | Self::RemoveAfterCrash
+            | Self::LongBuilds
+            | Self::LongInstalls
+            | Self::SlowHost
+            | Self::SlowReceivers
+            | Self::HandOverToBusy => it = hosts::surroundings(self),
         }
         it
     }

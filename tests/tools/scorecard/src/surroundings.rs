@@ -5,6 +5,7 @@ use openconsensus::Config;
 
 pub(crate) const KIB: u64 = 1 << 10;
 pub(crate) const MIB: u64 = 1 << 20;
+pub(crate) const GIB: u64 = 1 << 30;
 pub(crate) const SECOND: u64 = 1000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
 /// How long a client waits for a write.
@@ -16,7 +17,14 @@ pub(crate) const SLOW_CALL: u64 = 700;
 /// What one command takes on node 1 in a migration. The others are a little faster.
 pub(crate) const MIGRATION: u64 = 8 * SECOND;
 pub(crate) const CONGESTED_BYTES_PER_MS: u64 = 4;
+pub(crate) const THIN_DOWNLINK_BYTES_PER_MS: u64 = 128;
+pub(crate) const THIN_DISK_BYTES_PER_MS: u64 = 5000;
+/// What each command of a neighbour takes in a busy database.
+pub(crate) const BUSY_APPLY: u64 = 4;
 pub(crate) const COSTLY_PERIOD: u64 = 200;
+/// A snapshot's stream has a chunk of this size in each period.
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_PERIOD: u64 = 250;
 /// The pauses of a state machine on a healthy machine, as for a checkpoint, and on a sick one.
 pub(crate) const CHECKPOINTS: Pauses = Pauses { length: 500, period: 5 * SECOND };
 pub(crate) const SICK_PAUSES: Pauses = Pauses { length: SECOND, period: 3 * SECOND };
@@ -72,6 +80,8 @@ pub(crate) enum Cause {
     Reads,
     Sessions,
     PeerDiskHung,
+    SmallDisk,
+    GigabyteStates,
 }
 
 /// The call that the clients time.
@@ -141,6 +151,12 @@ pub(crate) enum Sickness {
     CostlyCommands,
     /// Its state machine has [`SICK_PAUSES`].
     PausingApply,
+    /// Its disk writes [`THIN_DISK_BYTES_PER_MS`].
+    ThinDisk,
+    /// It receives [`THIN_DOWNLINK_BYTES_PER_MS`].
+    ThinDownlink,
+    /// The calls of `apply` of all its groups queue, and those of the neighbours take [`BUSY_APPLY`] for each command.
+    BusyDatabase,
 }
 
 /// What the calls into the stores and the transport cost.
@@ -157,6 +173,8 @@ pub(crate) struct Costs {
     /// The time for which one call has the uplink, before the others get their turn.
     pub turn: u64,
     pub build: u64,
+    /// What a neighbour's build or install takes alone. Those of a machine share its database fairly.
+    pub neighbour_state: u64,
     /// A call of `current_snapshot`.
     pub open: u64,
     /// Streaming a snapshot. Installing it then takes as long again.
@@ -179,6 +197,10 @@ impl Costs {
     pub(crate) fn negligible() -> Self {
         Self { round_trip: 2, uplink_bytes_per_ms: 1 << 30, turn: 4, ..Self::default() }
     }
+
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.stream / CHUNK_PERIOD * CHUNK_BYTES as u64
+    }
 }
 
 /// Everything about a cell but its operation's steps.
@@ -194,6 +216,8 @@ pub(crate) struct Surroundings {
     pub is_purged: bool,
     /// The state has no `make_durable`, so a restart replays the log.
     pub is_in_memory: bool,
+    /// The size that the snapshots of the measured groups claim. Such a snapshot cannot be sent.
+    pub state_bytes: Option<u64>,
     pub has_gauge: bool,
     /// The size of the disk for the logs of a machine, if it can fill.
     pub disk_bytes: Option<u64>,
@@ -237,6 +261,7 @@ impl Default for Surroundings {
             history: 2000,
             is_purged: false,
             is_in_memory: false,
+            state_bytes: None,
             has_gauge: true,
             disk_bytes: None,
             is_forwarded: false,
@@ -316,11 +341,22 @@ impl Surroundings {
             Cause::Reads => (self.call, self.load) = (Call::Read, Load::Paced { period: 37 }),
             Cause::Sessions => self.call = Call::SessionWrite,
             Cause::PeerDiskHung => self.sickness = Some((Sickness::HungDisk, &[3])),
+            Cause::SmallDisk => self.disk_bytes = Some(256 * MIB),
+            Cause::GigabyteStates => {
+                (self.state_bytes, self.is_in_memory, self.groups) = (Some(4 * GIB), true, 2);
+                // Their logs then rival those of the neighbours.
+                (self.command_bytes, self.load) = (MIB / 2, Load::Paced { period: 500 });
+            }
         }
     }
 
     pub(crate) fn priority(&self, id: u64) -> u32 {
         self.priorities.get(id as usize - 1).copied().unwrap_or(0)
+    }
+
+    /// Whether [`Figure::Log`](crate::figures::Figure::Log) is the memory of host 1.
+    pub(crate) fn measures_memory(&self) -> bool {
+        matches!(self.sickness, Some((Sickness::ThinDisk, _)))
     }
 
     pub(crate) fn is_sick(&self, id: u64) -> bool {

@@ -1,11 +1,13 @@
 //! Prepares and performs the operations for hosts.
 
 use anyhow::{Context, ensure};
-use futures::future::{join, try_join_all};
+use futures::future::{join, join_all, try_join_all};
 use openconsensus::{GroupId, MembershipChange};
 
 use super::command::Put;
-use super::machines::{all_groups, groups, hand_over, leader, members, neighbours, node, nodes, start, stop};
+use super::machines::{
+    all_groups, drain, groups, hand_over, leader, members, neighbours, node, nodes, start, stop,
+};
 use super::steps::wait;
 use super::stores::State;
 use super::transport::{SECOND_ADDRESS, partition};
@@ -13,7 +15,10 @@ use super::world::{sleep, surroundings, until, world};
 use super::{SETUP_MAX, clients, neighbours};
 use crate::figures::Figure;
 use crate::operation::Operation;
-use crate::operation::hosts::{FILL_COMMANDS, FILL_PERIOD, MISSED_COMMANDS};
+use crate::operation::hosts::{
+    DRAIN_TIMEOUT, FILL_PERIOD, MISSED_COMMANDS, SLOW_HOST_COMMANDS, SLOW_HOST_PERIOD, fill_commands,
+    interval_commands,
+};
 use crate::surroundings::SECOND;
 
 /// The time in which all groups notice that a host is gone.
@@ -22,6 +27,9 @@ const NOTICE: u64 = 3 * SECOND;
 const REVELATION: u64 = 15 * SECOND;
 /// The time in which the leaders ask for the snapshots of a host that has returned.
 const QUEUEING: u64 = SECOND;
+/// The batches of commands that each neighbour's busy replica has missed, and their length.
+const BACKLOG_BATCHES: u64 = 30;
+const BATCH_COMMANDS: usize = 50;
 
 /// Continues the setup, once each group has its leader.
 pub(super) async fn prepare(operation: Operation) -> anyhow::Result<()> {
@@ -40,13 +48,25 @@ pub(super) async fn prepare(operation: Operation) -> anyhow::Result<()> {
                 let change = MembershipChange::UpdateNodes([(3, SECOND_ADDRESS.to_owned())].into());
                 node(1, group)?.change_membership(change, None).await?;
             }
-            stop(2).await;
-            sleep(NOTICE).await;
+            lose(&[2]).await;
         }
-        Operation::NeededSnapshot => {
-            stop(3).await;
-            sleep(NOTICE).await;
-            try_join_all(all_groups().map(compact)).await?;
+        Operation::FillDisk if surroundings().state_bytes.is_some() => {
+            // A node learns the size of its state from a snapshot.
+            for node in groups().flat_map(nodes) {
+                node.snapshot().await?;
+            }
+        }
+        Operation::NeededSnapshot => compact_without(&[3]).await?,
+        Operation::LongInstalls => compact_without(&[4]).await?,
+        Operation::SlowReceivers => compact_without(&[3, 4, 5]).await?,
+        Operation::Drain => lose(&[2]).await,
+        Operation::SlowHost => lose(&[5]).await,
+        Operation::HandOverToBusy => {
+            lose(&[3]).await;
+            let batch = vec![Put(surroundings().neighbours.command_bytes); BATCH_COMMANDS];
+            for group in (0..BACKLOG_BATCHES).flat_map(|_| neighbours()) {
+                node(2, group)?.write_many(batch.clone()).await?;
+            }
         }
         _ => {}
     }
@@ -75,13 +95,8 @@ pub(super) async fn perform(operation: Operation) -> anyhow::Result<()> {
             clients::start();
         }
         Operation::WrongAddress => world(|world| world.is_second_address_silent = true),
-        Operation::FillDisk => {
-            for group in neighbours() {
-                for _ in 0..FILL_COMMANDS {
-                    join(neighbours::write(group), sleep(FILL_PERIOD)).await;
-                }
-            }
-        }
+        Operation::FillDisk => write_in_turn(fill_commands(&surroundings()), FILL_PERIOD).await,
+        Operation::SlowHost => write_in_turn(SLOW_HOST_COMMANDS, SLOW_HOST_PERIOD).await,
         Operation::NeededSnapshot => {
             start(3).await?;
             wait(QUEUEING).await;
@@ -89,9 +104,68 @@ pub(super) async fn perform(operation: Operation) -> anyhow::Result<()> {
             clients::start();
             until(|| groups().all(|group| has_caught_up(3, group))).await;
         }
+        // If a group allows these changes, its clients show the harm.
+        Operation::Drain => drop(drain(1, DRAIN_TIMEOUT).await?),
+        Operation::RemoveAfterCrash => {
+            stop(2).await;
+            join_all(groups().map(remove_node_3)).await;
+        }
+        Operation::LongBuilds => build_all().await,
+        Operation::LongInstalls => {
+            start(4).await?;
+            until(|| neighbours().all(|group| has_snapshot(4, group))).await;
+        }
+        Operation::SlowReceivers => {
+            try_join_all([4, 5].map(start)).await?;
+            wait(QUEUEING).await;
+            start(3).await?;
+            until(|| groups().all(|group| has_snapshot(3, group))).await;
+        }
+        Operation::HandOverToBusy => {
+            start(3).await?;
+            wait(NOTICE).await;
+            clients::start();
+            count_failed_transfers(hand_over(1).await?);
+        }
         _ => unreachable!("{operation:?} is not for hosts"),
     }
     Ok(())
+}
+
+async fn lose(ids: &[u64]) {
+    join_all(ids.iter().copied().map(stop)).await;
+    sleep(NOTICE).await;
+}
+
+/// Stops these hosts, and makes them need a snapshot in each of their groups.
+async fn compact_without(ids: &[u64]) -> anyhow::Result<()> {
+    lose(ids).await;
+    try_join_all(all_groups().map(compact)).await.map(drop)
+}
+
+async fn write_in_turn(commands: u64, period: u64) {
+    for group in neighbours() {
+        for _ in 0..commands {
+            join(neighbours::write(group), sleep(period)).await;
+        }
+    }
+}
+
+async fn remove_node_3(group: GroupId) -> anyhow::Result<()> {
+    node(1, group)?.change_membership(MembershipChange::Remove([3].into()), None).await?;
+    Ok(())
+}
+
+async fn build_all() {
+    for group in (0..interval_commands(&surroundings())).flat_map(|_| neighbours()) {
+        neighbours::write(group).await;
+    }
+    until(|| neighbours().all(|group| has_snapshot(1, group))).await;
+}
+
+/// Whether the replica has built or installed one, also if it has removed it since.
+fn has_snapshot(id: u64, group: GroupId) -> bool {
+    State { id, group }.replica(|replica| replica.has_had_snapshot)
 }
 
 /// Makes the running nodes purge an entry that the others lack.

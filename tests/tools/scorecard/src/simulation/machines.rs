@@ -1,6 +1,7 @@
 //! Starts, finds and stops the nodes of the machines.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::future::join_all;
@@ -146,8 +147,17 @@ pub(super) async fn stop_gracefully(id: u64) -> anyhow::Result<()> {
 
 /// Transfers a host's leaderships, and returns how many transfers have failed.
 pub(super) async fn hand_over(id: u64) -> anyhow::Result<usize> {
+    Ok(host(id)?.hand_over(TRANSFERS_AT_ONCE).await.len())
+}
+
+/// Asks each group of a host to go on without it, and returns how many have not.
+pub(super) async fn drain(id: u64, timeout: u64) -> anyhow::Result<usize> {
+    Ok(host(id)?.drain(TRANSFERS_AT_ONCE, Duration::from_millis(timeout), |_, _| None).await.len())
+}
+
+fn host(id: u64) -> anyhow::Result<Host<App>> {
     match machine(id, |machine| machine.process.clone()).map(|process| process.nodes) {
-        Some(Nodes::Many(host)) => Ok(host.hand_over(TRANSFERS_AT_ONCE).await.len()),
+        Some(Nodes::Many(host)) => Ok(host),
         _ => anyhow::bail!("machine {id} runs no host"),
     }
 }

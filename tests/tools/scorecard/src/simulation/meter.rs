@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openconsensus::{GroupId, HealthFault, LogState, Term};
 
-use super::machines::{groups, nodes};
+use super::machines::{all_groups, groups, node, nodes};
 use super::stores::App;
 use super::world::{machine, now, sleep, surroundings, world};
 use crate::figures::{Figure, Outcome};
@@ -93,7 +93,7 @@ impl Meter {
         self.groups.values().any(|group| 0 < group.open_calls)
     }
 
-    fn raise(&mut self, figure: Figure, value: u64) {
+    pub(super) fn raise(&mut self, figure: Figure, value: u64) {
         self.outcome.figures[figure] = self.outcome.figures[figure].max(value);
     }
 }
@@ -109,6 +109,9 @@ pub(super) fn begin() -> u64 {
     tokio::spawn(async {
         loop {
             check_health();
+            if surroundings().measures_memory() {
+                measure_memory();
+            }
             sleep(HEALTH_PERIOD).await;
         }
     });
@@ -139,6 +142,12 @@ pub(super) fn end(duration: anyhow::Result<u64>, limit: u64) -> Outcome {
     outcome.notes.extend(outcome.is_unfinished.then(|| "unfinished".to_owned()));
     outcome.figures[Figure::Time] = duration.unwrap_or(limit);
     outcome
+}
+
+fn measure_memory() {
+    let nodes = all_groups().filter_map(|group| node(1, group).ok());
+    let bytes: u64 = nodes.map(|node| node.metrics().latest().tail_bytes).sum();
+    world(|world| world.meter.raise(Figure::Log, bytes.div_ceil(KIB)));
 }
 
 fn check_health() {

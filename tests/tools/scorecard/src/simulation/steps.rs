@@ -51,7 +51,7 @@ pub(super) async fn perform_within(operation: Operation, limit: u64) -> anyhow::
 
 /// Whether the measurement should go on until no voter outranks the leader.
 pub(super) fn ends_with_preferred_leader(operation: Operation) -> bool {
-    returning_voters(operation).next().is_none()
+    !operation.is_for_hosts() && returning_voters(operation).next().is_none()
 }
 
 async fn perform(operation: Operation) -> anyhow::Result<()> {
@@ -114,7 +114,14 @@ async fn perform(operation: Operation) -> anyhow::Result<()> {
         | Operation::DatabaseHangs
         | Operation::WrongAddress
         | Operation::FillDisk
-        | Operation::NeededSnapshot => return host_steps::perform(operation).await,
+        | Operation::NeededSnapshot
+        | Operation::Drain
+        | Operation::RemoveAfterCrash
+        | Operation::LongBuilds
+        | Operation::LongInstalls
+        | Operation::SlowHost
+        | Operation::SlowReceivers
+        | Operation::HandOverToBusy => return host_steps::perform(operation).await,
     }
     until_all_serve().await;
     Ok(())

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use openconsensus::{
@@ -17,11 +18,12 @@ use super::machines::groups;
 use super::volume;
 use super::world::{costs, machine, now, sleep, surroundings, world};
 use crate::figures::Figure;
-use crate::surroundings::{COSTLY_PERIOD, Call, MIGRATION, SICK_PAUSES, SLOW_CALL, Sickness};
+use crate::surroundings::{
+    BUSY_APPLY, CHUNK_BYTES, CHUNK_PERIOD, COSTLY_PERIOD, Call, MIGRATION, SICK_PAUSES, SLOW_CALL, Sickness,
+};
 
-/// A snapshot's stream has a chunk of this size in each period.
-const CHUNK_BYTES: usize = 64 << 10;
-const CHUNK_PERIOD: u64 = 250;
+/// The time for which a build or an install has the database, before the others get their turn.
+const STATE_TURN: u64 = 100;
 
 /// A node's address is its election priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,8 +50,15 @@ pub(super) struct Replica {
     pub log: MemLog<App>,
     pub state: AppliedState<App>,
     pub snapshot: Option<SnapshotMeta<App>>,
+    pub has_had_snapshot: bool,
     /// No snapshot has them, so the cells with sessions have no state in memory and no snapshot for a peer.
     sessions: BTreeMap<[u8; 24], Vec<u8>>,
+}
+
+impl Replica {
+    fn store(&mut self, snapshot: SnapshotMeta<App>) {
+        (self.snapshot, self.has_had_snapshot) = (Some(snapshot), true);
+    }
 }
 
 /// The stores of the machine with this id.
@@ -186,10 +195,35 @@ impl State {
         machine(self.id, |machine| access(machine.replicas.entry(self.group).or_default()))
     }
 
+    fn is_measured(self) -> bool {
+        groups().contains(&self.group)
+    }
+
     fn count(self, figure: Figure) {
-        if groups().contains(&self.group) {
+        if self.is_measured() {
             world(|world| world.meter.count(figure));
         }
+    }
+
+    /// Writes a neighbour's state, and raises `figure` to the number of such calls on its machine.
+    async fn write_whole(self, figure: Figure) {
+        if self.is_measured() || costs().neighbour_state == 0 {
+            return;
+        }
+        let call = machine(self.id, |machine| machine.long_calls[figure].clone());
+        world(|world| world.meter.raise(figure, Arc::strong_count(&call) as u64 - 1));
+        for _ in 0..costs().neighbour_state / STATE_TURN {
+            self.occupy_database(STATE_TURN).await;
+        }
+    }
+
+    /// Waits for the earlier calls of its machine, and then for `time`.
+    async fn occupy_database(self, time: u64) {
+        let end = machine(self.id, |machine| {
+            machine.database_free_at = machine.database_free_at.max(now()) + time;
+            machine.database_free_at
+        });
+        sleep(end - now()).await;
     }
 
     /// Never returns on a machine whose database hangs.
@@ -218,6 +252,9 @@ impl RaftStateMachine<App> for State {
                 sleep(MIGRATION / 2 + fastrand::u64(..MIGRATION)).await;
             }
         }
+        if machine(self.id, |machine| machine.sickness) == Some(Sickness::BusyDatabase) {
+            self.occupy_database(if self.is_measured() { 0 } else { BUSY_APPLY * commands as u64 }).await;
+        }
         sleep(pause_left(self.id) + costs().apply * commands as u64).await;
         let responses = vec![(); commands];
         for SessionRow { key, value } in batch.session_rows::<PostcardCodec>(&responses)? {
@@ -231,7 +268,8 @@ impl RaftStateMachine<App> for State {
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<App>>> {
-        let (this, meta) = (*self, self.replica(|replica| SnapshotMeta::of(&replica.state, None)));
+        let size_bytes = surroundings().state_bytes.filter(|_| self.is_measured());
+        let (this, meta) = (*self, self.replica(|replica| SnapshotMeta::of(&replica.state, size_bytes)));
         self.count(Figure::Builds);
         Box::pin(async move {
             this.reach_database().await;
@@ -239,9 +277,10 @@ impl RaftStateMachine<App> for State {
                 return Err(io::Error::other("the build has failed"));
             }
             sleep(costs().build).await;
+            this.write_whole(Figure::Builds).await;
             if this.replica(|replica| replica.snapshot.as_ref().is_none_or(|newest| newest.last <= meta.last))
             {
-                this.replica(|replica| replica.snapshot = Some(meta.clone()));
+                this.replica(|replica| replica.store(meta.clone()));
             }
             Ok(meta)
         })
@@ -273,7 +312,9 @@ impl RaftStateMachine<App> for State {
         self.reach_database().await;
         while data.try_next().await?.is_some() {}
         sleep(costs().stream).await;
-        self.replica(|replica| (replica.state, replica.snapshot) = (meta.applied_state(), Some(meta)));
+        self.write_whole(Figure::Snapshots).await;
+        self.replica(|replica| replica.state = meta.applied_state());
+        self.replica(|replica| replica.store(meta));
         Ok(())
     }
 

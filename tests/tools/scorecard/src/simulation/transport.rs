@@ -8,7 +8,7 @@ use super::command::wire_bytes;
 use super::machines::Network;
 use super::stores::App;
 use super::world::{US_PER_MS, costs, machine, now, sleep, world};
-use crate::surroundings::{CONGESTED_BYTES_PER_MS, KIB, Sickness};
+use crate::surroundings::{CONGESTED_BYTES_PER_MS, KIB, Sickness, THIN_DOWNLINK_BYTES_PER_MS};
 
 /// Another address of any machine with priority 0. Calls to it hang once it has gone silent.
 pub(super) const SECOND_ADDRESS: &str = "00";
@@ -71,6 +71,22 @@ async fn carry(from: u64, to: u64, bytes: u64) {
         });
         sleep((end_us / US_PER_MS).saturating_sub(now())).await;
     }
+    if machine(to, |machine| machine.sickness) == Some(Sickness::ThinDownlink) {
+        receive_slowly(to, bytes).await;
+    }
     let partition_end = world(|world| world.partitions.get(&(from, to)).copied());
     sleep(partition_end.map_or(0, |end| end.saturating_sub(now())) + costs().round_trip / 2).await;
+}
+
+/// The calls to a machine share its thin downlink fairly.
+async fn receive_slowly(id: u64, bytes: u64) {
+    const TURN_BYTES: u64 = 4 * KIB;
+    for received in (0..bytes).step_by(TURN_BYTES as usize) {
+        let time = (bytes - received).min(TURN_BYTES) / THIN_DOWNLINK_BYTES_PER_MS;
+        let end = machine(id, |machine| {
+            machine.downlink_free_at = machine.downlink_free_at.max(now()) + time;
+            machine.downlink_free_at
+        });
+        sleep(end - now()).await;
+    }
 }

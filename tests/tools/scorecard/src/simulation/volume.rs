@@ -3,6 +3,7 @@
 use openconsensus::FreeSpace;
 
 use super::world::{US_PER_MS, costs, machine, now, sleep, surroundings, world};
+use crate::surroundings::{Sickness, THIN_DISK_BYTES_PER_MS};
 
 /// The free space of a disk that never fills.
 const AMPLE_BYTES: u64 = 500 << 30;
@@ -37,6 +38,8 @@ impl Volume {
 pub(super) async fn write(id: u64, bytes: u64) {
     let costs = costs();
     let Some(rate) = costs.disk_bytes_per_ms else { return sleep(costs.fsync).await };
+    let is_thin = machine(id, |machine| machine.sickness) == Some(Sickness::ThinDisk);
+    let rate = if is_thin { THIN_DISK_BYTES_PER_MS } else { rate };
     let end_us =
         machine(id, |machine| machine.volume.queue(US_PER_MS * bytes / rate, US_PER_MS * costs.fsync));
     sleep((end_us / US_PER_MS).saturating_sub(now())).await;

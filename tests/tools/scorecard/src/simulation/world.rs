@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use openconsensus::{AsyncRuntime, BoxFuture, GroupId};
@@ -11,6 +12,7 @@ use super::machines::Process;
 use super::meter::Meter;
 use super::stores::Replica;
 use super::volume::Volume;
+use crate::figures::Figures;
 use crate::surroundings::{Costs, Sickness, Surroundings};
 
 /// The time between two checks of a condition.
@@ -47,6 +49,10 @@ pub(super) struct Machine {
     /// When its last downtime or partition ended, or will end.
     pub back_at: u64,
     pub uplink_free_at_us: u64,
+    pub downlink_free_at: u64,
+    pub database_free_at: u64,
+    /// Each long build or install holds a clone until it ends or is dropped.
+    pub long_calls: Figures<Arc<()>>,
     pub volume: Volume,
 }
 
