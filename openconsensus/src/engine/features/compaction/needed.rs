@@ -219,7 +219,10 @@ impl<C: TypeConfig> Engine<C> {
             (&self.compaction.needed, millis(REPORT_TIMEOUTS / 2 * self.config().election_timeout_ms));
         let repeats_withdrawal =
             has_given_up && self.uses_reports() && state.withdrawn_until < now + half_life;
-        if now < state.next_report || !is_at_risk && state.after.is_none() && !repeats_withdrawal {
+        // A quiesced leader that has purged the entries has no timer left, at which it could withdraw its report.
+        let has_just_given_up = has_given_up && !is_at_risk && state.after.is_some() && self.is_resting();
+        let is_early = now < state.next_report && !has_just_given_up;
+        if is_early || !is_at_risk && state.after.is_none() && !repeats_withdrawal {
             return;
         }
         self.note_report(now, is_at_risk.then_some(needed));
