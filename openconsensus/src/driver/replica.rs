@@ -265,7 +265,7 @@ impl<C: TypeConfig> Replica<C> {
             self.compare_newcomers();
         }
         if is_due {
-            self.limit_log();
+            self.log_hold.limit_unheld(&mut self.engine);
             self.expire_writes(round.now);
             self.requests.expire(round.now, &mut round.times);
         }

@@ -171,8 +171,7 @@ async fn start<C: TypeConfig>(
     engine.enforce_schemas();
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
     let log_hold = LogHold::new(host_held, log.free_space());
-    engine.limit_held_bytes(log_hold.limits(&config));
-    engine.limit_log_bytes(log_hold.log_bytes_max(engine.log_bytes()));
+    log_hold.limit(&mut engine);
     engine.step(now, Input::TimeOfDay { time: wall.into() });
 
     let admission = Admission::new(&log, network);

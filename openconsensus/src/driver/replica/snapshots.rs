@@ -97,12 +97,7 @@ impl<C: TypeConfig> Replica<C> {
     }
 
     pub(super) fn limit_held_log(&mut self) {
-        self.engine.limit_held_bytes(self.log_hold.limits(self.engine.config()));
-        self.limit_log();
-    }
-
-    pub(super) fn limit_log(&mut self) {
-        self.engine.limit_log_bytes(self.log_hold.log_bytes_max(self.engine.log_bytes()));
+        self.log_hold.limit(&mut self.engine);
     }
 
     fn cancel(&mut self, id: SnapshotId) -> oneshot::Receiver<()> {

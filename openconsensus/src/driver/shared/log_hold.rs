@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::config::ValidConfig;
-use crate::engine::Held;
+use crate::engine::{Engine, Held};
 use crate::storage::FreeSpace;
+use crate::types::TypeConfig;
 
 /// The held log may take this fraction (1/4) of the space that is available to it. Snapshots and the state need the remainder.
 const SPACE_DIVISOR: u64 = 4;
@@ -49,12 +50,17 @@ impl LogHold {
         self.own == Held::default()
     }
 
-    /// The [`log_share`] of a node that has its disk to itself. A host divides that share by itself.
-    pub(crate) fn log_bytes_max(&self, log_bytes: u64) -> u64 {
-        self.free_space
-            .as_ref()
-            .filter(|_| self.host.is_none())
-            .map_or(u64::MAX, |free| log_share(free, log_bytes))
+    /// Gives `engine` the present limits of its log.
+    pub(crate) fn limit<C: TypeConfig>(&self, engine: &mut Engine<C>) {
+        engine.limit_held_bytes(self.limits(engine.config()));
+        self.limit_unheld(engine);
+    }
+
+    /// Gives a single node its [`log_share`]. A host divides that share by itself.
+    pub(crate) fn limit_unheld<C: TypeConfig>(&self, engine: &mut Engine<C>) {
+        if let (None, Some(free)) = (&self.host, &self.free_space) {
+            engine.limit_log_bytes(log_share(free, engine.log_bytes()));
+        }
     }
 
     /// Records how much the node holds.
@@ -68,7 +74,7 @@ impl LogHold {
 
     /// How much the node may hold. On a host that is half of what the others leave free, so one group cannot take it all.
     /// What they hold in spare space counts as free for its required part, and they release it as that part grows.
-    pub(crate) fn limits(&self, config: &ValidConfig) -> Held {
+    fn limits(&self, config: &ValidConfig) -> Held {
         let all = self.host.as_ref().map_or(self.own, |host| Held {
             required: host.required.load(Ordering::Relaxed),
             spare: host.spare.load(Ordering::Relaxed),

@@ -71,7 +71,7 @@ fn files_take_at_most_a_quarter_of_the_disk() {
 fn large_disk_causes_no_more_relocation_than_one_of_unknown_size() {
     let [large, unknown, small] = [disk_with(64 * MIB), SimDisk::default(), disk_with(4 * MIB)]
         .map(|disk| peak_and_amplification(&disk, 4 * MIB, 30).1);
-    assert!(large < f64::midpoint(unknown, small), "{large}, {unknown}, {small}");
+    assert!(large < unknown + 0.2 && large + 0.2 < small, "{large}, {unknown}, {small}");
 }
 
 /// Such entries leave half of each segment unwritten, wherever they are.

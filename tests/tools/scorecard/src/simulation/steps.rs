@@ -83,12 +83,7 @@ async fn perform(operation: Operation) -> anyhow::Result<()> {
         Operation::AutopilotGrows => run_autopilot(&[4, 5], None).await?,
         Operation::Maintenance => restart(3, MAINTENANCE).await?,
         Operation::MissEntries | Operation::MissBytes => start(3).await?,
-        Operation::TransferToLagging => {
-            start(3).await?;
-            sleep(RECONNECTION).await;
-            // The leader may reject it.
-            join_all(groups().map(transfer_to_node_3)).await;
-        }
+        Operation::TransferToLagging => transfer_to_lagging().await?,
         Operation::FailingCalls => return fail_calls().await,
         Operation::FallSick => return until_healthy_voter_leads().await,
         Operation::FallSickAfterSlowStart => {
@@ -220,6 +215,14 @@ async fn retire(ids: &[u64]) {
     .await;
     wait(DRAIN).await;
     join_all(ids.iter().copied().map(stop)).await;
+}
+
+async fn transfer_to_lagging() -> anyhow::Result<()> {
+    start(3).await?;
+    sleep(RECONNECTION).await;
+    // The leader may reject it.
+    join_all(groups().map(transfer_to_node_3)).await;
+    Ok(())
 }
 
 async fn transfer_to_node_3(group: GroupId) -> anyhow::Result<()> {
