@@ -278,7 +278,8 @@ sections! {
         machines.node(1).mount_small_disk(160);
         machines.export(&machines.here("KV_PEERS=node1:7001"));
         machines.variables.retain(|name, _| !name.ends_with("CLUSTER_ID"));
-        machines.serve("--listen node1:7001 --data-dir /var/lib/kv/1 --disk-reserve-bytes 41943040");
+        let options = UNLIMITED_LOG.join(" ");
+        machines.serve(&format!("--listen node1:7001 --data-dir /var/lib/kv/1 --disk-reserve-bytes 41943040 {options}"));
         let value = "x".repeat(1 << 18);
         fs::write(machines.here("/backup/values"), format!("key\t{value}\n").repeat(16)).unwrap();
         until("the disk to be full", || {
@@ -369,6 +370,9 @@ fn fill(node: &Node) {
     while file.as_ref().is_ok_and(|mut file| file.write_all(&[1; 1 << 16]).is_ok()) {}
 }
 
+/// With it, writes to the same keys fill a disk. By default, a node compacts its log before that.
+const UNLIMITED_LOG: [&str; 2] = ["--snapshot-after-bytes", "0"];
+
 /// The nodes had stopped when their disks were full. Started again, they could neither be read, nor could anything be deleted.
 #[test]
 #[ignore = "needs permission to mount"]
@@ -378,7 +382,8 @@ fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers(
     let mut cluster = Cluster { nodes, folder };
     cluster.nodes.iter_mut().for_each(|node| node.mount_small_disk(64));
     let list = cluster.list();
-    let options = ["--disk-reserve-bytes", "16777216", "--uncommitted-bytes", "4194304"];
+    let options =
+        [["--disk-reserve-bytes", "16777216"], ["--uncommitted-bytes", "4194304"], UNLIMITED_LOG].concat();
     for node in &mut cluster.nodes {
         node.start(&[&["--init", list.as_str()], &options[..]].concat());
     }
@@ -482,7 +487,7 @@ fn a_follower_whose_disk_gets_full_is_shown_and_goes_on_when_it_has_room() {
     let mut cluster = Cluster::start(2, &[]);
     let mut small = Node::new(cluster.folder.path(), 3);
     small.mount_small_disk(72);
-    let options = ["--disk-reserve-bytes", "16777216"];
+    let options = [["--disk-reserve-bytes", "16777216"], UNLIMITED_LOG].concat();
     small.start(&[&["--join"], &options[..]].concat());
     others(&small, 40);
     cluster.kv(&["member", "add", &format!("3={}", small.address), "--wait", "60"]).ok();
