@@ -35,10 +35,12 @@ pub(super) struct Forwarded<C: TypeConfig> {
     count: u64,
     /// The entries up to this one need not wait for the response.
     applicable: Index,
+    /// The latest id that the engine had allocated, which tells the read requests that preceded this one.
+    pub(super) after_id: u64,
 }
 
 // The request determines the reply.
-fingerprint!(Forwarded<C> { value: request, number, term, applicable; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes, count });
+fingerprint!(Forwarded<C> { value: request, number, term, applicable, after_id; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes, count });
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
@@ -78,6 +80,7 @@ impl<C: TypeConfig> Engine<C> {
             version: None,
             count: 0,
             applicable,
+            after_id: self.last_id,
         });
         number
     }

@@ -175,7 +175,7 @@ impl<C: TypeConfig> Engine<C> {
         let completed = self.reads.extract_if(.., is_covered);
         self.effects.replies.extend(completed.map(|read| (read.request, Reply::ReadReady { index })));
         // On a distant follower, most reads would otherwise wait for the response to a later write.
-        self.allow_applying(0, index);
+        self.allow_applying(self.forwarded.partition_point(|write| write.after_id < id), index);
     }
 
     pub(super) fn on_read_timeout(&mut self, now: Instant) {

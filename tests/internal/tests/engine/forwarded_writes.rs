@@ -212,7 +212,7 @@ fn numbers_of_forwarded_writes_increase() {
 #[test]
 fn follower_briefly_delays_entries_that_may_be_those_of_its_write() {
     let timeout_ms = Config::default().election_timeout_ms;
-    for ending in ["response", "read", "timeout"] {
+    for ending in ["response", "timeout"] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
         for command in [7, 8] {
@@ -223,14 +223,27 @@ fn follower_briefly_delays_entries_that_may_be_those_of_its_write() {
         cluster.deliver(first);
         cluster.run(timeout_ms - 10);
         assert_eq!((cluster.commands(1), cluster.commands(2)), (vec![7, 8], vec![7]));
+        cluster.read(2);
+        cluster.settle();
+        assert_eq!(cluster.commands(2), [7], "the response to a later read has overtaken that to the write");
         match ending {
             "response" => cluster.deliver(second),
-            "read" => _ = cluster.read(2),
             _ => cluster.run(11),
         }
         cluster.settle();
         assert_eq!(cluster.commands(2), [7, 8], "{ending}");
     }
+}
+
+#[test]
+fn read_on_a_follower_does_not_wait_for_a_later_write() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.write(1, 7);
+    cluster.read(2);
+    cluster.write(2, 8);
+    cluster.settle_but(is_request);
+    assert_eq!(cluster.commands(2), [7]);
 }
 
 #[test]
