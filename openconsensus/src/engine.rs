@@ -3,14 +3,14 @@
 //! An [`Engine`] is one node. [`Engine::step`] takes its inputs, [`Engine::take_effects`] returns the work to do, and
 //! [`Engine::next_deadline`] says when [`Input::Timeout`] is due. The same inputs at the same times give the same effects.
 //!
-//! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, as with etcd/raft or
-//! raft-rs, read [`driving`]. [`etcd`] maps the names of etcd/raft to this API.
+//! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, read [`driving`].
+//! [The book](crate::guide::raft_rs) maps the names of raft-rs and etcd/raft to this API.
 
 pub mod driving;
 mod effects;
-pub mod etcd;
 mod features;
 pub(crate) mod fingerprint;
+pub(crate) mod import;
 mod input;
 mod metrics;
 mod protocol;

@@ -171,10 +171,10 @@ pub enum StartError {
     #[error("{0}: the data is intact; use the same id for the node, its stores and its network")]
     WrongId(String),
     /// The log is empty, and the state machine has data that no cluster of this library wrote. The data is intact.
-    /// [Import it](crate::import_cluster) on one node, and start the others empty.
+    /// [Import it](crate::import_cluster) on one node and start the others empty, or [on every replica](crate::import_replica).
     #[error(
-        "the state machine has data up to entry {applied}, which has not been imported: call `import_cluster` on one node. \
-         If another node has imported it, start this one with an empty state machine"
+        "the state machine has data up to entry {applied}, which has not been imported: call `import_replica` on every \
+         replica, or `import_cluster` on one node. If another node has called `import_cluster`, start this one with an empty state machine"
     )]
     #[non_exhaustive]
     NotImported {
@@ -243,8 +243,8 @@ pub enum OpenError<C: TypeConfig> {
     Stopped,
 }
 
-/// An error from [`recover_cluster`](crate::recover_cluster), [`restore_cluster`](crate::restore_cluster) or
-/// [`import_cluster`](crate::import_cluster).
+/// An error from [`recover_cluster`](crate::recover_cluster), [`restore_cluster`](crate::restore_cluster),
+/// [`import_cluster`](crate::import_cluster) or [`import_replica`](crate::import_replica).
 #[derive(Clone, Debug, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -296,6 +296,21 @@ pub enum RepairError {
         /// This node's id.
         id: String,
     },
+    /// The replicas of an import have different states. Nothing changed. Run the old system until all have applied its whole log, and
+    /// repeat the reports. Do not copy the state of a majority over the others: it may be the majority that lags.
+    #[error(
+        "the replicas differ: {details}; nothing was imported: keep the data of all, run the old system until every replica has \
+         applied its whole log, and repeat the reports"
+    )]
+    ReplicasDiffer {
+        /// The nodes that differ from the one that has applied the most entries.
+        ids: Vec<String>,
+        /// Their last entries and digests, and those of that node.
+        details: String,
+    },
+    /// A [report](crate::ReplicaReport) is missing, outdated or invalid. Nothing changed.
+    #[error("{0}; nothing was imported: an import needs one current report of each replica")]
+    Reports(String),
 }
 
 /// An invalid setting.

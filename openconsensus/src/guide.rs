@@ -18,7 +18,7 @@ macro_rules! chapters {
 }
 
 chapters! {
-    choosing openraft
+    choosing openraft raft_rs
     getting_started own_state_machine own_log existing_data
     state_machine supplied_stores serialization writes reads groups custom_parts testing
     membership zones sizing assumptions failures health upgrades

@@ -99,9 +99,10 @@ pub use codec::{CommandGuard, EntryCodec};
 pub use codec::{MessagePackCodec, MessagePackOptions, RemovedField, UnknownFields};
 pub use config::{Config, SnapshotPolicy, Tuning};
 pub use driver::repair::{
-    LatestLog, WitnessReplay, import_cluster, latest_log, lift_fence, recover_cluster, recover_cluster_with,
-    replay_witness_log, restore_cluster, restore_cluster_with,
+    LatestLog, WitnessReplay, import_cluster, import_replica, latest_log, lift_fence, recover_cluster,
+    recover_cluster_with, replay_witness_log, report_replica, restore_cluster, restore_cluster_with,
 };
+pub use engine::import::ReplicaReport;
 pub use entries::Entries;
 pub use error::{
     ChangeMembershipError, CompareError, ConfigError, Fatal, ForgetLeaderError, InitializeError, JoinError,

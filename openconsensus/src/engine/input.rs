@@ -15,7 +15,7 @@ use crate::types::{ClusterId, Commands, Index, LogId, LogTime, MembershipChange,
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// An event for [`Engine::step`](super::Engine::step). [`etcd`](super::etcd) lists the equivalents in etcd/raft.
+/// An event for [`Engine::step`](super::Engine::step). [The book](crate::guide::raft_rs) lists the equivalents in raft-rs and etcd/raft.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Input<C: TypeConfig> {

@@ -53,11 +53,18 @@ impl RepairOptions {
 
 /// The lowest term in which a cluster that is created at `now` may start.
 pub(crate) fn term_min(options: &RepairOptions, now: SystemTime) -> Result<Term, RepairError> {
-    if FIRST_TERM_MAX <= options.after_term {
-        return Err(RepairError::TermTooHigh { term: options.after_term, max: FIRST_TERM_MAX - 1 });
-    }
+    check_term(options.after_term)?;
     let seconds = now.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
     Ok(seconds.clamp(options.after_term + 1, FIRST_TERM_MAX))
+}
+
+/// Fails if empty nodes could not join a cluster that starts after `term`.
+pub(crate) fn check_term(term: Term) -> Result<(), RepairError> {
+    if term < FIRST_TERM_MAX {
+        Ok(())
+    } else {
+        Err(RepairError::TermTooHigh { term, max: FIRST_TERM_MAX - 1 })
+    }
 }
 
 /// The first term of a cluster that is created from stores in term `stored`.

@@ -141,6 +141,15 @@ impl<C: TypeConfig> Membership<C> {
         Parts { incoming, nodes, goal, cluster, stores, ..Parts::default() }.into()
     }
 
+    /// The first membership of a cluster whose `nodes` have all imported the same state, and so vote from the start.
+    pub(crate) fn imported(
+        cluster: ClusterId,
+        nodes: BTreeMap<C::NodeId, C::Node>,
+        stores: BTreeMap<C::NodeId, StoreId>,
+    ) -> Self {
+        Parts { incoming: nodes.keys().copied().collect(), nodes, cluster, stores, ..Parts::default() }.into()
+    }
+
     /// The first membership of the group that entry `at` splits off this one. `nodes` maps each member of this group to
     /// its node id in the new group, whose first leader is the counterpart of `leader`.
     ///

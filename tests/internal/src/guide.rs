@@ -19,7 +19,7 @@ macro_rules! listings {
 listings! { alerts backup bootstrap healing idempotency joining leader_job locks own_parts stock visits }
 
 chapters! {
-    choosing openraft
+    choosing openraft raft_rs
     getting_started own_state_machine own_log existing_data
     state_machine supplied_stores serialization writes reads groups custom_parts testing
     membership zones sizing assumptions failures health upgrades

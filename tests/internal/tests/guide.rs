@@ -63,6 +63,49 @@ fn the_first_service_is_the_program_of_the_service_readme() {
     assert!(read("service/guide/first_service.md").contains(&format!("```rust,ignore\n{program}```")));
 }
 
+#[test]
+fn the_chapter_on_raft_rs_covers_its_calls_and_names_only_items_that_exist() {
+    let chapter = chapter("raft_rs");
+    let rows: String = chapter.lines().filter(|line| line.starts_with('|')).collect();
+    let raw_node = "tick campaign propose ping propose_conf_change apply_conf_change step on_entries_fetched ready has_ready \
+                    on_persist_ready advance advance_append advance_append_async advance_apply advance_apply_to status set_priority \
+                    report_unreachable report_snapshot request_snapshot transfer_leader read_index skip_bcast_commit set_batch_append";
+    let etcd_node = "Tick Campaign Propose ProposeConfChange Step Ready Advance ApplyConfChange TransferLeadership ForgetLeader \
+                     ReadIndex Status ReportUnreachable ReportSnapshot Stop";
+    for call in [raw_node, etcd_node].into_iter().flat_map(str::split_whitespace) {
+        assert!(rows.contains(&format!("`{call}`")), "no table has `{call}`");
+    }
+    let places = [
+        ("ApplyBatch", "storage/batch.rs"),
+        ("Config", "config.rs"),
+        ("Effects", "engine/effects.rs"),
+        ("Engine", "engine"),
+        ("Input", "engine/input.rs"),
+        ("Raft", "raft"),
+        ("Raft", "raft.rs"),
+        ("RaftNetwork", "network.rs"),
+        ("Recovery", "engine/driving/recovery.rs"),
+        ("Requests", "engine/driving/requests.rs"),
+        ("Tuning", "config.rs"),
+        ("TypeConfig", "types/type_config.rs"),
+    ];
+    let prose: String = chapter.split("```").step_by(2).collect();
+    let items = prose.split('`').skip(1).step_by(2).filter_map(|span| span.split_once("::"));
+    for (owner, name) in items.filter(|(owner, _)| !["RawNode", "Storage", "engine"].contains(owner)) {
+        let paths =
+            places.iter().filter(|it| it.0 == owner).map(|it| root().join("openconsensus/src").join(it.1));
+        let paths = paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] });
+        let source: String = paths.map(|path| fs::read_to_string(path).unwrap()).collect();
+        let declares = |line: &str| {
+            let line = line.trim_start().trim_start_matches("pub ").trim_start_matches("async ");
+            line.trim_start_matches("fn ")
+                .strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(['(', '<', ':', ',', ' ']))
+        };
+        assert!(source.lines().any(declares), "there is no `{owner}::{name}`");
+    }
+}
+
 /// A reader builds `examples/sqlite` from the tutorial alone.
 #[test]
 fn the_tutorial_has_every_file_dependency_and_feature_of_its_example() {

@@ -14,7 +14,7 @@ use crate::types::{
     ClusterId, Entry, HardState, Index, LogId, Membership, Payload, StoreId, Term, TypeConfig, inserted,
 };
 
-pub use super::import::import_cluster;
+pub use super::import::{import_cluster, import_replica, report_replica};
 use super::recover::{load, log_error, recover, recover_state_machine, state_machine_error};
 pub use super::replay::{WitnessReplay, replay_witness_log};
 

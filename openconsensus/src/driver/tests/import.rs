@@ -5,9 +5,10 @@ use std::assert_matches;
 use futures::executor::block_on;
 
 use super::*;
-use crate::driver::repair::{import_cluster, restore_cluster};
+use crate::driver::repair::{import_cluster, report_replica, restore_cluster};
 use crate::error::RepairError;
 use crate::storage::{AppliedState, RaftLogStorage, RaftStateMachine};
+use crate::types::{HardState, StoreId};
 
 fn filled(last: LogId) -> (FakeLog, FakeStateMachine) {
     let machine = FakeStateMachine::default();
@@ -64,6 +65,20 @@ fn import_rejects_a_term_that_empty_nodes_would() {
 }
 
 #[test]
+fn report_needs_a_digest_and_the_whole_state() {
+    let (log, mut machine) = filled(LogId::new(7, 5000));
+    let report = |machine: &FakeStateMachine| {
+        let report = report_replica(1, (), [1].into(), FakeRuntime::new(), log.clone(), machine.clone());
+        block_on(report).unwrap_err().to_string()
+    };
+    assert!(report(&machine).contains("implement `state_digest`"), "{}", report(&machine));
+    // A volatile state is empty after an interrupted import.
+    block_on(machine.build_snapshot()).unwrap();
+    machine.with(|state| (state.sum, state.applied) = (0, AppliedState::default()));
+    assert!(report(&machine).contains("load the data"), "{}", report(&machine));
+}
+
+#[test]
 fn other_ways_to_bring_data_name_the_import() {
     let (log, mut source) = filled(LogId::ZERO);
     block_on(source.build_snapshot()).unwrap();
@@ -73,8 +88,13 @@ fn other_ways_to_bring_data_name_the_import() {
         block_on(restore_cluster(1, [(1, ())].into(), FakeRuntime::new(), log, empty, backup)).unwrap_err();
     assert!(error.to_string().contains("`import_cluster`"), "{error}");
 
-    let (log, machine) = filled(LogId::new(7, 5000));
-    let start = Raft::start(1, Config::default(), FakeRuntime::new(), FakeNetwork::default(), log, machine);
-    let error = block_on(start).unwrap_err();
-    assert!(error.to_string().contains("`import_cluster`"), "{error}");
+    // A report leaves a store id.
+    for store in [StoreId::NONE, StoreId::new(9)] {
+        let (mut log, machine) = filled(LogId::new(7, 5000));
+        block_on(log.save_hard_state(HardState { store, ..HardState::default() })).unwrap();
+        let start =
+            Raft::start(1, Config::default(), FakeRuntime::new(), FakeNetwork::default(), log, machine);
+        let error = block_on(start).unwrap_err();
+        assert!(error.to_string().contains("`import_cluster`"), "{error}");
+    }
 }

@@ -180,7 +180,8 @@ pub(crate) fn log_repair<C: TypeConfig>(
     if applied.first_hard_state(id, log).is_none()
         && let Some(contradiction) = log.stale_hard_state(last_applied)
     {
-        if is_new && applied.membership.membership.is_empty() {
+        // The report of a replica leaves only a store id.
+        if log.hard_state.term == 0 && log.last == LogId::ZERO && applied.membership.membership.is_empty() {
             return Err(StartError::NotImported { applied: last_applied });
         }
         return Err(corruption(contradiction));

@@ -449,10 +449,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Counts the votes against the candidate's effective membership, which alone decides whose vote counts.
     fn tally_votes(&mut self, now: Instant) {
-        let membership = self.log.membership();
         match &self.role {
             Role::PreCandidate(campaign) => {
-                if membership.is_quorum(|voter| campaign.granted.contains(&voter)) {
+                if self.has_won(campaign) {
                     let pre_vote_responders = campaign.granted.union(&campaign.rejected).copied().collect();
                     self.campaign_for_votes(now, VoteKind::Normal);
                     if let Role::Candidate(campaign) = &mut self.role {
@@ -461,7 +460,7 @@ impl<C: TypeConfig> Engine<C> {
                 }
             }
             Role::Candidate(campaign) => {
-                if membership.is_quorum(|voter| campaign.granted.contains(&voter)) {
+                if self.has_won(campaign) {
                     self.become_leader(now);
                 } else {
                     self.retry_if_unwinnable(now);
@@ -469,6 +468,18 @@ impl<C: TypeConfig> Engine<C> {
             }
             Role::Follower(_) | Role::Leader(_) => {}
         }
+    }
+
+    /// A quorum elects. The first leader after an [import in place](crate::engine::import) also needs every other voter: one that
+    /// does not accept the imported membership may belong to a cluster that has taken writes since. Only an import begins a log
+    /// with a membership of several voters, and any leader appends an entry after it.
+    fn has_won(&self, campaign: &Campaign<C>) -> bool {
+        let (at, has_granted) = (self.log.membership_at(), |voter| campaign.granted.contains(&voter));
+        let is_after_import = 1 < at.log_id.index
+            && at.log_id == self.log.last()
+            && self.log.committed_membership().membership.is_empty();
+        at.membership.is_quorum(has_granted)
+            && (!is_after_import || at.membership.all_voters().all(has_granted))
     }
 
     /// Retries early if the campaign cannot be won, instead of waiting for the full election timeout.

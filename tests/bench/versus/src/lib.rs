@@ -11,6 +11,8 @@ pub mod openraft_nodes;
 pub mod openraft_store;
 pub mod ours;
 pub mod raft_rs;
+#[cfg(test)]
+mod raft_rs_migration;
 pub mod session_rows;
 
 /// The version of a peer that this was built with.

@@ -1,5 +1,7 @@
 //! Imports data and grows the cluster, under random crashes, power losses and partitions.
 
+mod in_place;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -23,12 +23,15 @@ const RECOVERY: &[(&str, &str, &str)] = &[
     (REPLAY, "save_hard_state", "a survivor's term must cover a witness's entries, and no node runs"),
     (REPLAY, "truncate", "a witness's entries replace conflicting ones, and no node runs"),
     (REPLAY, "append", "a witness's entries continue a survivor's log, and no node runs"),
-    (
-        "openconsensus/src/driver/recovery/import.rs",
-        "apply",
-        "an import gives existing data its first entry, before any node runs",
-    ),
+    (IMPORT, "apply", "an import gives existing data its first entry, before any node runs"),
+    (IMPORT, "applied_state", "a replica reports its last entry, and no node runs"),
+    (IMPORT, "state_digest", "a replica reports its digest, and no node runs"),
+    (IMPORT, "current_snapshot", "no later snapshot may replace the imported state"),
+    (IMPORT, "save_hard_state", "a replica's new log gets its store and cluster ids, and no node runs"),
+    (IMPORT, "purge", "a replica's new log begins after its state, and no node runs"),
+    (IMPORT, "append", "a replica's new log begins with a membership, and no node runs"),
 ];
+const IMPORT: &str = "openconsensus/src/driver/recovery/import.rs";
 const START: &str = "openconsensus/src/driver/start.rs";
 const REPLAY: &str = "openconsensus/src/driver/recovery/replay.rs";
 const RECOVER: &str = "openconsensus/src/driver/recovery/recover.rs";
