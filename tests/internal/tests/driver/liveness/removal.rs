@@ -27,9 +27,11 @@ async fn with_learner(fleet: &Fleet) -> Raft<Counter> {
 fn drain_keeps_a_replica_whose_removal_is_truncated() {
     on_hosts(async |fleet| {
         fleet.bootstrap(1, &[3, 1, 2]).await.write(1).await.unwrap();
-        fleet.set_filter(|from, to, _| from != 3 && to != 3);
+        // The change begins once the other voters have responded.
+        fleet.set_filter(|_, _, message| !matches!(message.body, Body::Append { .. }));
         let raft = fleet.live(1, 3).unwrap();
         fleet.cancel_after(ms(10), "the change", raft.change_membership(remove(3), None)).await;
+        fleet.set_filter(|from, to, _| from != 3 && to != 3);
         assert!(!raft.metrics().latest().membership.membership.is_member(3));
         let host = fleet.host(3);
         let drain = || fleet.within(TIMEOUT * 40, "drain", host.drain(1, TIMEOUT, |_, _| None));
