@@ -253,8 +253,9 @@ settings! {
         #[default(300_000)]
         #[allowed(100..=86_400_000, TIMEOUT)]
         pub snapshot_install_timeout_ms: u64,
-        /// The maximum concurrent snapshot sends, and separately installs and automatic builds, per node or [`Host`](crate::Host). Voters
-        /// go first, and one may exceed a limit that learners alone fill. Lower it for slow disks.
+        /// The maximum concurrent snapshot sends, and separately installs and the builds that no caller has asked for, per node or
+        /// [`Host`](crate::Host). Voters go first, and one may exceed a limit that learners alone fill. So may one build that the
+        /// log's disk needs. Snapshots of over 64 MiB leave one turn to smaller ones. Lower it for slow disks.
         #[default(8)]
         #[allowed(1..=1000, TRANSFERS)]
         pub snapshots_max: u64,

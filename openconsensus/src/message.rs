@@ -29,6 +29,7 @@ pub use health::{HealthReport, Speed};
 pub use host::HostMessage;
 pub use quiesce::Quiesce;
 pub(crate) use redacted::Redacted;
+pub(crate) use snapshot::LARGE_SNAPSHOT_BYTES;
 pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, SnapshotMeta, SnapshotPart};
 pub use transfer::{TransferRejection, TransferStatus};
 pub use write::{WriteRejection, WriteResult};
@@ -168,7 +169,7 @@ pub enum Body<C: TypeConfig> {
     WriteRequest {
         /// A random id for this run of the sender.
         process: u64,
-        /// The request id, increasing within a run and echoed in the response. It also tells whether earlier requests may be under way.
+        /// The request id, increasing within a run and echoed in the response. It also tells whether the request may overtake earlier ones.
         number: u64,
         /// The precondition. Boxed to keep messages small.
         condition: Option<Box<Condition>>,

@@ -7,7 +7,7 @@ use crate::error::{ChangeMembershipError, Fatal};
 use crate::raft::Raft;
 use crate::session::Sessions;
 use crate::storage::ApplyBatch;
-use crate::types::{LogId, MembershipChange, TypeConfig};
+use crate::types::{Commands, LogId, MembershipChange, TypeConfig};
 #[cfg(feature = "metrics")]
 use crate::{Health, RaftMetrics, export::MetricsExporter, export::Sample};
 
@@ -36,6 +36,12 @@ pub mod load {
 /// The node has stopped.
 pub fn set_moved<C: TypeConfig>(raft: &Raft<C>, has_moved: bool) -> Result<(), Fatal> {
     raft.set_moved(has_moved)
+}
+
+/// Marks `commands` as those of a [stream](Raft::write_stream), whose order a leader restores.
+pub fn keep_order<C: TypeConfig>(mut commands: Commands<C>) -> Commands<C> {
+    commands.keeps_order = true;
+    commands
 }
 
 /// Like [`Raft::change_membership`], but rejects a change that already holds. The exit codes of the service's commands depend on that.

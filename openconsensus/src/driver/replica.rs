@@ -50,7 +50,7 @@ use crate::message::Message;
 use crate::sync::clock::within;
 use crate::sync::{Interest, Reasons, TaskGuard, lock};
 use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
-use crate::types::{GroupId, TypeConfig};
+use crate::types::{GroupId, Index, TypeConfig};
 
 use batching::Batching;
 use compare::Comparisons;
@@ -79,6 +79,8 @@ pub(crate) struct Replica<C: TypeConfig> {
     /// Recent administrative calls, oldest first, each with the time at which to explain it.
     calls: VecDeque<(Instant, Call<C>)>,
     pending: Pending<Responder<C>>,
+    /// The last entry whose response the applier may keep for a forwarded write, or 0.
+    unclaimed_upto: Index,
     /// Dropping a sender cancels the work on that snapshot.
     cancels: Vec<(SnapshotId, oneshot::Sender<()>)>,
     stages: Stages,
@@ -166,6 +168,7 @@ impl<C: TypeConfig> Replica<C> {
             requests: Requests::new(shared.id, engine.applied().index),
             calls: VecDeque::new(),
             pending: Pending::new(),
+            unclaimed_upto: 0,
             cancels: Vec::new(),
             stages: Stages::default(),
             publisher: Publisher::new(now, &engine, shared.watch.interest()),
@@ -259,7 +262,7 @@ impl<C: TypeConfig> Replica<C> {
         self.call_stores(round)?;
         let build_deadline = self.update_shares(round);
         round.upcoming.step();
-        self.pending.review(&self.engine, round.now, &mut ());
+        self.review_writes(round.now);
         self.track_held_log(round.now);
         if self.peers.update(self.engine.membership_at()) {
             self.compare_newcomers();

@@ -181,9 +181,13 @@ fn check_agreement<C: TypeConfig>(reports: &Reports<'_, C>) -> Result<(), Repair
 /// The store ids make it as random as any other cluster id.
 fn cluster_of<C: TypeConfig>(reports: &Reports<'_, C>) -> ClusterId {
     let mut hash = StateDigest::default();
-    for ReplicaReport { id, store, last, time, digest, .. } in reports.values() {
+    for ReplicaReport { id, node, store, last, time, digest, .. } in reports.values() {
         let numbers =
             [store.bits(), digest.bits(), last.term.into(), last.index.into(), time.as_millis().into()];
+        // Otherwise replicas could have different memberships under one log id. A map in an address may print its entries in any order.
+        for part in format!("{node:?}").split(['{', ',', '}']) {
+            hash.add_row(&[id.to_string().as_bytes(), part.trim().as_bytes()]);
+        }
         hash.add_row(&[id.to_string().as_bytes(), numbers.map(u128::to_le_bytes).as_flattened()]);
     }
     ClusterId::new(hash.bits())

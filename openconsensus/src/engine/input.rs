@@ -71,8 +71,8 @@ pub enum Input<C: TypeConfig> {
 
     /// Append commands consecutively. Reply: `Appended`, `NotLeader`, `Busy`, `Outdated` or `WriteUnanswered`.
     ///
-    /// The writes of one node are appended in the order of their inputs, even if the network reorders their messages to the leader. One that
-    /// arrives more than half an election timeout after a later one gets `NotLeader`.
+    /// The concurrent writes of a follower are appended in the order in which they reach the leader. To keep an order on a network that
+    /// reorders, put the commands into one write, or wait for its reply.
     #[doc(alias = "propose")]
     Write {
         /// The request id.

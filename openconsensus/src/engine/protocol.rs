@@ -56,7 +56,7 @@ use alone::WaitingBootstrap;
 use collect::{Dirty, Outbox};
 use election::Campaign;
 use forward::Forwarded;
-use forward::number::Number;
+use forward::number::Numbering;
 use leader::Leader;
 use log::Log;
 use log::writes::{HeldReply, Writes};
@@ -109,7 +109,7 @@ pub struct Engine<C: TypeConfig> {
     final_commit: Option<Box<FinalCommit>>,
     /// Writes and membership changes that were forwarded to the leader and await its response.
     forwarded: Vec<Forwarded<C>>,
-    last_forwarded: Number,
+    numbering: Numbering,
     /// How long the latest forwarded write waited for its response, or in vain.
     forward_latency: Duration,
     /// Membership changes that have started, and whose outcome local clients await.
@@ -186,7 +186,7 @@ pub struct Engine<C: TypeConfig> {
 
 fingerprint! { Engine<C> {
     value: store, term, claimed_by, promise_ms, contradicted_at, superseded_by, diverged_at, disputed_at,
-        last_id, last_forwarded, is_on_host, removal, elections_paused, heartbeats_paused, failed;
+        last_id, numbering, is_on_host, removal, elections_paused, heartbeats_paused, failed;
     node: id, voted_for;
     node_set: unconfirmed_peers;
     deadline: pause_yields_at;
@@ -290,7 +290,7 @@ impl<C: TypeConfig> Engine<C> {
             final_commit: None,
             policy,
             forwarded: Vec::new(),
-            last_forwarded: Number::before_first(last_id),
+            numbering: Numbering::new(last_id),
             forward_latency: Duration::ZERO,
             changes: Vec::new(),
             repetitions: Vec::new(),

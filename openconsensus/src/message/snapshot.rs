@@ -21,9 +21,12 @@ pub struct SnapshotMeta<C: TypeConfig> {
     pub time: LogTime,
     /// The membership as of `last`, never a later one.
     pub membership: MembershipAt<C>,
-    /// The size of its stream, if known.
+    /// The size of its stream, if known. A [host](crate::guide::groups#what-groups-share) needs it to keep small snapshots from waiting behind large ones.
     pub size_bytes: Option<u64>,
 }
+
+/// A larger snapshot may take so long that others must not wait for it.
+pub(crate) const LARGE_SNAPSHOT_BYTES: u64 = 64 << 20;
 
 impl<C: TypeConfig> SnapshotMeta<C> {
     /// Whether its membership can be that of its last entry, in a log that contains `known`.

@@ -31,11 +31,19 @@ pub struct Commands<C: TypeConfig> {
     condition: Option<Condition>,
     /// Whether a command exceeds the schema version in use, so that the leader may reject the batch.
     has_new_version: bool,
+    /// Whether no earlier write of this node may be appended after these, because they belong to a stream.
+    pub(crate) keeps_order: bool,
 }
 
 impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
     fn from(commands: Vec<C::Command>) -> Self {
-        Self { commands: commands.into(), sessions: Vec::new(), condition: None, has_new_version: false }
+        Self {
+            commands: commands.into(),
+            sessions: Vec::new(),
+            condition: None,
+            has_new_version: false,
+            keeps_order: false,
+        }
     }
 }
 
@@ -137,6 +145,7 @@ impl<C: TypeConfig> Commands<C> {
             sessions: sessions.collect(),
             condition: self.condition,
             has_new_version: self.has_new_version,
+            keeps_order: self.keeps_order,
         }
     }
 

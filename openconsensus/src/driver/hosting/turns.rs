@@ -1,5 +1,6 @@
 //! `Turns`: divides an amount of something among the groups of a host, which take turns once it is used up.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::task::Waker;
 
@@ -11,6 +12,8 @@ pub(crate) struct Demand {
     pub(crate) wanted: u64,
     /// It goes before the users that are not urgent. That may change while it waits.
     pub(crate) is_urgent: bool,
+    /// For it, the total is that much higher or lower, but at least 1. Users with a higher margin go first.
+    pub(crate) margin: i8,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,8 +23,8 @@ pub(crate) struct Limits {
     pub(crate) turn: u64,
 }
 
-/// A place in the queue: whether it can wait, and a number that counts up.
-type Ticket = (bool, u64);
+/// A place in the queue: the margin, whether it can wait, and a number that counts up.
+type Ticket = (Reverse<i8>, bool, u64);
 
 struct User {
     /// Includes `granted`.
@@ -63,7 +66,11 @@ impl<K: Copy + Ord> Turns<K> {
         let earlier = user.ticket.take().inspect(|ticket| _ = self.queue.remove(ticket));
         if 0 < user.wanted && user.granted == 0 {
             self.tickets += 1;
-            let ticket = (!demand.is_urgent, earlier.map_or(self.tickets, |(_, number)| number));
+            let ticket = (
+                Reverse(demand.margin),
+                !demand.is_urgent,
+                earlier.map_or(self.tickets, |(.., number)| number),
+            );
             self.queue.insert(*user.ticket.insert(ticket), key);
         }
         self.grant(key, limits);
@@ -76,11 +83,13 @@ impl<K: Copy + Ord> Turns<K> {
     }
 
     fn grant(&mut self, caller: K, limits: Limits) {
-        while self.used < limits.total
-            && let Some((_, key)) = self.queue.pop_first()
+        while let Some(first) = self.queue.first_entry()
+            && let (Reverse(margin), ..) = *first.key()
+            && self.used < limits.total.saturating_add_signed(margin.into()).max(limits.total.min(1))
         {
+            let key = first.remove();
             let user = self.users.get_mut(&key).expect("each ticket has a user");
-            let free = if self.queue.is_empty() { limits.total - self.used } else { 0 };
+            let free = if self.queue.is_empty() { limits.total.saturating_sub(self.used) } else { 0 };
             user.granted = user.wanted.min(free.max(limits.turn));
             (user.held, user.ticket) = (user.held + user.granted, None);
             self.used += user.granted;
@@ -96,7 +105,7 @@ mod tests {
     use super::*;
 
     fn update(turns: &mut Turns<char>, key: char, held: u64, wanted: u64) -> u64 {
-        let demand = Demand { held, wanted, is_urgent: key.is_uppercase() };
+        let demand = Demand { held, wanted, is_urgent: key.is_uppercase(), margin: 0 };
         turns.update(key.to_ascii_lowercase(), demand, Limits { total: 4, turn: 1 }, Waker::noop())
     }
 

@@ -1,13 +1,15 @@
 //! Executes the effects of a replica's engine.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::driver::round::Round;
 use crate::driver::stores::applier::Committed;
 use crate::driver::write::responders::count_commands;
 use crate::engine::Reply;
+use crate::engine::driving::pending::Unclaimed;
 use crate::error::{ChangeMembershipError, InitializeError};
 use crate::message::Body;
+use crate::sync::lock;
 use crate::types::{LogId, TypeConfig};
 
 use super::Replica;
@@ -39,7 +41,11 @@ impl<C: TypeConfig> Replica<C> {
             let responders = self.pending.take_before(apply.range.end);
             self.uncompared_since.get_or_insert(round.now);
             self.on_dispatch(round.now, !responders.is_empty());
-            self.machine.push_entries(Committed { apply, responders });
+            let keeps_unclaimed = self.engine.unanswered_after().is_some();
+            if keeps_unclaimed {
+                self.unclaimed_upto = apply.range.end - 1;
+            }
+            self.machine.push_entries(Committed { apply, responders, keeps_unclaimed });
         }
         if !round.effects.snapshots.is_empty() {
             for effect in std::mem::take(&mut round.effects.snapshots) {
@@ -60,6 +66,21 @@ impl<C: TypeConfig> Replica<C> {
             }
         }
         self.publisher.is_stale |= round.effects.state_changed;
+    }
+
+    /// Ends the writes that need nothing more from the state machine, and drops the responses that no write can claim any more.
+    #[inline]
+    pub(super) fn review_writes(&mut self, now: Instant) {
+        self.pending.review(&self.engine, now, &mut ());
+        if 0 < self.unclaimed_upto {
+            let applied = self.engine.applied().index;
+            let settled = self.engine.unanswered_after().map_or(applied, |after| after.min(applied));
+            let mut unclaimed = lock(&self.shared.writes.unclaimed);
+            unclaimed.forget_upto(settled);
+            if self.unclaimed_upto <= settled {
+                (*unclaimed, self.unclaimed_upto) = (Unclaimed::new(), 0);
+            }
+        }
     }
 
     fn send_messages(&self, round: &mut Round<C>) {
@@ -114,7 +135,7 @@ impl<C: TypeConfig> Replica<C> {
                     count,
                 );
             }
-            self.pending.on_appended(&self.engine, now, first, responders, &mut ());
+            self.pending.on_appended(&self.engine, now, first, responders);
         }
     }
 }

@@ -298,11 +298,12 @@ impl<C: TypeConfig> Replica<C> {
         // A forwarded batch must fit into one message.
         let bytes_max = if leads { u64::MAX } else { self.engine.config().tuning.append_bytes_max };
         if hold.is_none()
-            && let Some(Taken { commands, responders, callers, since, is_drained, is_timed }) =
+            && let Some(Taken { mut commands, responders, callers, since, is_drained, is_timed }) =
                 self.shared.writes.take(COMMANDS_MAX, bytes_max, || self.write_limit(now))
         {
             self.batch_commits(now);
             self.end_unfair_trial(now, &responders);
+            commands.keeps_order = !leads && responders.iter().any(|responder| responder.is_streamed());
             let request = self.requests.add(Requester::Write(responders, since));
             if is_timed {
                 let is_short = self.overload.as_deref().is_some_and(Overload::has_short_backlog);

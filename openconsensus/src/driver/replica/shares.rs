@@ -119,7 +119,12 @@ impl<C: TypeConfig> Shares<C> {
             }
             let mut demand = Demand::default();
             if now < it.progress_at + engine.config().stall_timeout() {
-                demand = Demand { held, wanted, is_urgent: 0 < wanted && engine.quorum_needs(now, it.peer) };
+                demand = Demand {
+                    held,
+                    wanted,
+                    is_urgent: 0 < wanted && engine.quorum_needs(now, it.peer),
+                    margin: 0,
+                };
             }
             let latency = it.timed.take_if(|(first, _)| *first <= matched).map(|(_, since)| now - since);
             let granted = self.host.with_window(it.peer, |window| {
@@ -146,7 +151,8 @@ impl<C: TypeConfig> Shares<C> {
         let (held, wanted) =
             (self.build_deadline(now, engine).is_some().into(), engine.awaits_build_turn().into());
         self.build_limits = Limits { total: engine.config().tuning.snapshots_max, turn: 1 };
-        let demand = Demand { held, wanted, is_urgent: engine.peer_awaits_build(now) };
+        let demand =
+            Demand { held, wanted, is_urgent: engine.peer_awaits_build(now), margin: engine.build_margin() };
         if 0 < lock(&self.host.builds).update(self.group, demand, self.build_limits, waker) {
             self.build = Some(Some(now));
             engine.grant_build();

@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use futures::{FutureExt, select_biased};
 
 use crate::config::Tuning;
+use crate::message::LARGE_SNAPSHOT_BYTES;
 use crate::sync::clock::{Clock, reached};
 use crate::sync::lock;
 use crate::types::{Membership, TypeConfig};
@@ -47,14 +48,24 @@ pub(crate) struct Priority {
     pub(crate) is_voter: bool,
     /// On a sending host: whether the group lacks a quorum without the receiver. That may change while the transfer waits.
     pub(crate) is_needed: Option<Arc<AtomicBool>>,
+    /// Whether the snapshot is known to be large.
+    pub(crate) is_large: bool,
 }
 
 impl Priority {
     #[cfg(test)]
-    pub(crate) const VOTER: Self = Self { is_voter: true, is_needed: None };
+    pub(crate) const VOTER: Self = Self { is_voter: true, is_needed: None, is_large: false };
 
-    pub(crate) fn of<C: TypeConfig>(membership: &Membership<C>, receiver: C::NodeId) -> Self {
-        Self { is_voter: membership.is_voter(receiver), is_needed: None }
+    pub(crate) fn of<C: TypeConfig>(
+        membership: &Membership<C>,
+        receiver: C::NodeId,
+        size_bytes: u64,
+    ) -> Self {
+        Self {
+            is_voter: membership.is_voter(receiver),
+            is_needed: None,
+            is_large: LARGE_SNAPSHOT_BYTES < size_bytes,
+        }
     }
 
     /// Less goes first.
@@ -68,15 +79,23 @@ impl Priority {
 /// at its limit does not block the waiters after it.
 ///
 /// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung learner, and no transfer
-/// has to be aborted.
+/// has to be aborted. Large snapshots leave one permit of each limit to the others, which would otherwise wait for minutes.
 pub(crate) struct Semaphore<C: TypeConfig> {
     queue: Mutex<Queue<C>>,
 }
 
 struct Queue<C: TypeConfig> {
-    /// The peer host against whose limit each outstanding permit counts, and whether it is for a voter.
-    active: Vec<(Option<C::NodeId>, bool)>,
+    active: Vec<Active<C>>,
     waiters: VecDeque<Waiter<C>>,
+}
+
+/// An outstanding permit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Active<C: TypeConfig> {
+    /// The peer host against whose limit it counts.
+    host: Option<C::NodeId>,
+    is_voter: bool,
+    is_large: bool,
 }
 
 struct Waiter<C: TypeConfig> {
@@ -90,8 +109,7 @@ struct Waiter<C: TypeConfig> {
 /// Allows one transfer. Dropping it admits the next waiter.
 pub(crate) struct Permit<C: TypeConfig> {
     semaphore: Arc<Semaphore<C>>,
-    host: Option<C::NodeId>,
-    is_voter: bool,
+    active: Active<C>,
 }
 
 impl<C: TypeConfig> Default for Queue<C> {
@@ -118,35 +136,33 @@ impl<C: TypeConfig> Semaphore<C> {
     fn grant(self: &Arc<Self>) {
         loop {
             let granted = lock(&self.queue).next();
-            let Some(Waiter { host, priority, permit, .. }) = granted else { return };
+            let Some((permit, active)) = granted else { return };
             // If the waiter has just been cancelled, dropping its permit admits the next one.
-            drop(permit.send(Permit {
-                semaphore: self.clone(),
-                host: Some(host),
-                is_voter: priority.is_voter,
-            }));
+            drop(permit.send(Permit { semaphore: self.clone(), active }));
         }
     }
 }
 
 impl<C: TypeConfig> Queue<C> {
-    fn next(&mut self) -> Option<Waiter<C>> {
+    fn next(&mut self) -> Option<(oneshot::Sender<Permit<C>>, Active<C>)> {
         self.waiters.retain(|waiter| !waiter.permit.is_canceled());
         let admitted = self.waiters.iter().enumerate().filter(|(_, waiter)| self.admits(waiter));
-        let permits_of = |host| self.active.iter().filter(|(other, _)| *other == Some(host)).count();
+        let permits_of = |host| self.active.iter().filter(|it| it.host == Some(host)).count();
         let (position, _) = admitted.min_by_key(|(_, it)| (it.priority.order(), permits_of(it.host)))?;
-        let granted = self.waiters.remove(position)?;
-        self.active.push((Some(granted.host), granted.priority.is_voter));
-        Some(granted)
+        let Waiter { host, priority, permit, .. } = self.waiters.remove(position)?;
+        let active = Active { host: Some(host), is_voter: priority.is_voter, is_large: priority.is_large };
+        self.active.push(active);
+        Some((permit, active))
     }
 
     fn admits(&self, Waiter { host, priority, tuning, .. }: &Waiter<C>) -> bool {
-        let to_host = || self.active.iter().filter(|(other, _)| *other == Some(*host));
-        let is_voter = |(_, is_voter): &(Option<C::NodeId>, bool)| *is_voter;
-        let may_exceed = priority.is_voter;
-        let (total, with_host) = (self.active.len() as u64, to_host().count() as u64);
-        (total < tuning.snapshots_max || may_exceed && !self.active.iter().any(is_voter))
-            && (with_host < tuning.snapshots_per_peer_max || may_exceed && !to_host().any(is_voter))
+        let has_room = |limit: u64, host: Option<C::NodeId>| {
+            let active = || self.active.iter().filter(|it| host.is_none() || it.host == host);
+            let large = active().filter(|it| it.is_large).count() as u64;
+            let fits = (active().count() as u64) < limit && !(priority.is_large && limit.max(2) <= large + 1);
+            fits || priority.is_voter && !active().any(|it| it.is_voter)
+        };
+        has_room(tuning.snapshots_max, None) && has_room(tuning.snapshots_per_peer_max, Some(*host))
     }
 }
 
@@ -181,15 +197,15 @@ impl<C: TypeConfig> Permit<C> {
     }
 
     fn leave_peer(&mut self) {
-        self.update(|active, position| active[position].0 = None);
-        self.host = None;
+        self.update(|active, position| active[position].host = None);
+        self.active.host = None;
     }
 
     /// Changes this permit's record, and admits the waiters that this allows.
-    fn update(&self, change: impl FnOnce(&mut Vec<(Option<C::NodeId>, bool)>, usize)) {
+    fn update(&self, change: impl FnOnce(&mut Vec<Active<C>>, usize)) {
         {
             let active = &mut lock(&self.semaphore.queue).active;
-            let position = active.iter().position(|permit| *permit == (self.host, self.is_voter));
+            let position = active.iter().position(|permit| *permit == self.active);
             change(active, position.expect("a permit is active until it is dropped"));
         }
         self.semaphore.grant();
@@ -265,7 +281,7 @@ mod tests {
     #[test]
     fn voters_go_first_and_one_exceeds_a_limit_that_learners_fill() {
         let semaphore = Throttle::default().sending;
-        let learner = |host| acquire_as(&semaphore, host, Priority { is_voter: false, is_needed: None });
+        let learner = |host| acquire_as(&semaphore, host, Priority { is_voter: false, ..Priority::VOTER });
         let mut learners = Vec::from([7, 7, 8].map(|host| learner(host).now_or_never().unwrap()));
         let (mut queued, mut second) = (learner(9), acquire(&semaphore, 8));
         assert!(queued.as_mut().now_or_never().is_none());
@@ -282,13 +298,23 @@ mod tests {
     fn voter_that_a_quorum_has_come_to_need_overtakes_the_other_voters() {
         let (semaphore, is_needed) = (Throttle::default().sending, Arc::new(AtomicBool::new(false)));
         let [first, _second] = [0, 1].map(|_| acquire(&semaphore, 7).now_or_never());
-        let priority = Priority { is_voter: true, is_needed: Some(is_needed.clone()) };
+        let priority = Priority { is_needed: Some(is_needed.clone()), ..Priority::VOTER };
         let mut waiters = [acquire(&semaphore, 7), acquire_as(&semaphore, 7, priority)];
         assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
         is_needed.store(true, Ordering::Relaxed);
         drop(first);
         let permits = waiters.each_mut().map(|waiter| waiter.now_or_never());
         assert_eq!(permits.map(|permit| permit.is_some()), [false, true]);
+    }
+
+    #[test]
+    fn large_snapshots_leave_a_permit_of_each_limit_to_small_ones() {
+        let semaphore = Throttle::default().sending;
+        let large = |host| acquire_as(&semaphore, host, Priority { is_large: true, ..Priority::VOTER });
+        let permits = [7, 7, 8, 9].map(|host| large(host).now_or_never());
+        assert_eq!(permits.each_ref().map(Option::is_some), [true, false, true, false]);
+        let small = [7, 8].map(|host| acquire(&semaphore, host).now_or_never());
+        assert_eq!(small.each_ref().map(Option::is_some), [true, false]);
     }
 
     /// Also covers a waiter that is cancelled after its permit was granted.

@@ -43,6 +43,9 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A call of `apply` cannot be cancelled, so the batches of a stopping node grow only while they take less than this.
 const SAVE_BATCH_TIME: Duration = Duration::from_millis(100);
 
+/// How many responses a follower keeps for its forwarded writes. If the leader's response is lost, it keeps them until the write times out.
+const UNCLAIMED_MAX: usize = 16_384;
+
 /// What a node that stops gracefully has yet to save.
 pub(crate) struct Unsaved {
     /// The last entry that it may apply.
@@ -56,6 +59,8 @@ pub(crate) struct Unsaved {
 pub(crate) struct Committed<C: TypeConfig> {
     pub(crate) apply: Apply<C>,
     pub(crate) responders: Responders<C>,
+    /// Whether the other responses are kept, because some may belong to forwarded writes whose entries are not known yet.
+    pub(crate) keeps_unclaimed: bool,
 }
 
 /// A call of the state machine other than `apply`.
@@ -300,8 +305,11 @@ where
                 self.read(first..(committed + 1).min(first + entries_max)),
             );
             let Some(entries) = read.await.transpose().map_err(|fatal| fatal.to_string())? else { break };
-            let mut batch =
-                Committed { apply: Apply { range: entries.range(), entries }, responders: Responders::new() };
+            let mut batch = Committed {
+                apply: Apply { range: entries.range(), entries },
+                responders: Responders::new(),
+                keeps_unclaimed: false,
+            };
             self.apply_prefix(&mut batch, entries_max).await.map_err(|fatal| fatal.to_string())?;
             if self.runtime.now() < began + SAVE_BATCH_TIME {
                 entries_max = self.shared.config().tuning.apply_entries_max.min(2 * entries_max);
@@ -365,7 +373,7 @@ where
         committed: &mut Committed<C>,
         entries_max: u64,
     ) -> Result<LogId, Box<Fatal>> {
-        let Committed { apply: Apply { range: left, entries }, responders } = committed;
+        let Committed { apply: Apply { range: left, entries }, responders, keeps_unclaimed } = committed;
         let mut range = left.start..left.end.min(left.start.saturating_add(entries_max));
         let entries = if entries.is_empty() {
             // Boxed, to keep the common future small.
@@ -385,7 +393,8 @@ where
         rules::check_apply(batch.entries(), version)?;
         // Safe to do before the call, because an error stops the node.
         batch.advance(&mut self.applied);
-        let kept = (batch.has_sessions() || !responders.is_empty()).then(|| batch.clone());
+        let kept =
+            (batch.has_sessions() || !responders.is_empty() || *keeps_unclaimed).then(|| batch.clone());
         let must_take_rows = std::mem::take(&mut self.is_row_check_due) || batch.has_sessions();
         let are_rows_taken = must_take_rows.then(|| batch.probe_session_rows());
         let (position, state_machine) = (batch.track(), &mut self.state_machine);
@@ -418,7 +427,7 @@ where
         }
         self.shared.applied_time_ms.store(self.applied.time.as_millis(), Ordering::Release);
         if let Some(batch) = &kept {
-            self.respond(batch, responses, responders);
+            self.respond(batch, responses, responders, *keeps_unclaimed);
         }
         Ok(self.applied.last_applied)
     }
@@ -428,8 +437,10 @@ where
         batch: &ApplyBatch<C>,
         responses: Vec<C::Response>,
         responders: &mut Responders<C>,
+        keeps_unclaimed: bool,
     ) {
-        let entries = batch.entries();
+        let (entries, mut others) = (batch.entries(), Vec::new());
+        let unclaimed = keeps_unclaimed.then_some(&mut others);
         let superseded = match &mut self.sessions {
             Some(sessions) if batch.has_sessions() => {
                 self.shared.session_applied.store(self.applied.last_applied.index, Ordering::Relaxed);
@@ -441,10 +452,22 @@ where
                     commands,
                     outcomes.map(|response| response.ok_or_else(expired)),
                     responders,
+                    unclaimed,
                 )
             }
-            _ => respond_to_applied(entries, responses.len(), responses.into_iter().map(Ok), responders),
+            _ => respond_to_applied(
+                entries,
+                responses.len(),
+                responses.into_iter().map(Ok),
+                responders,
+                unclaimed,
+            ),
         };
+        if !others.is_empty() {
+            let mut unclaimed = lock(&self.shared.writes.unclaimed);
+            let room = UNCLAIMED_MAX.saturating_sub(unclaimed.len());
+            unclaimed.extend(others.drain(..room.min(others.len())));
+        }
         for entry in superseded {
             self.notify_worker(Event::Superseded { entry });
         }
@@ -461,7 +484,7 @@ where
         let (node, last) = (self.shared.id, meta.last);
         let semaphore = self.shared.throttle.installing.clone();
         let tuning = self.shared.config().tuning;
-        let priority = Priority::of(&meta.membership.membership, node);
+        let priority = Priority::of(&meta.membership.membership, node, meta.size_bytes.unwrap_or(0));
         incoming.set_queued(true);
         let permit = select_biased! {
             _ = (&mut cancel).fuse() => return Ok(false),

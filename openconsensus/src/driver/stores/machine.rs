@@ -196,6 +196,7 @@ impl<C: TypeConfig> Machine<C> {
         {
             first.apply.range.end = next.apply.range.end;
             first.responders.extend(next.responders);
+            first.keeps_unclaimed |= next.keeps_unclaimed;
             parts.push(next.apply.entries);
         }
         let entries = &mut first.apply.entries;

@@ -21,6 +21,8 @@ use super::load::Load;
 use super::responders::{Responder, Responders, ResponseHandle};
 use super::window::{FLOOR, Limit};
 
+use super::responders::Outcome;
+use crate::engine::driving::pending::Unclaimed;
 pub(crate) use chunk::EnqueueMode;
 use chunk::{Chunk, Tally};
 
@@ -42,6 +44,8 @@ pub(crate) struct WriteQueue<C: TypeConfig> {
     in_flight_max: AtomicU64,
     signal: Arc<Signal>,
     clock: Arc<dyn Clock>,
+    /// The applier adds to it while forwarded writes await the leader's response.
+    pub(crate) unclaimed: Mutex<Unclaimed<Outcome<C>>>,
 }
 
 struct State<C: TypeConfig> {
@@ -149,6 +153,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             in_flight_max: in_flight_max.into(),
             signal,
             clock,
+            unclaimed: Mutex::new(Unclaimed::new()),
         })
     }
 

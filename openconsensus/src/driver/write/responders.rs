@@ -112,6 +112,10 @@ impl<C: TypeConfig> Responder<C> {
         self.array.seq + self.slots.start as u64
     }
 
+    pub(crate) fn is_streamed(&self) -> bool {
+        self.array.mode == EnqueueMode::Streamed
+    }
+
     /// Records the bytes that were charged when the commands left the queue. Responding releases them.
     pub(crate) fn set_in_flight(&mut self, bytes: u64) {
         self.bytes = bytes;
@@ -193,9 +197,17 @@ impl<C: TypeConfig> Run for Responder<C> {
     }
 
     fn conclude(&mut self, count: usize, fate: Fate, (): &mut ()) {
+        if count == 0 {
+            return;
+        }
         let LogId { term, index } = self.entry;
         if fate == Fate::Committed {
             self.on_committed();
+            let unclaimed = lock(&self.array.queue.unclaimed).take(self.entry);
+            if let Some(outcome) = unclaimed {
+                self.respond(1, [outcome].into_iter());
+                return self.conclude(count - 1, fate, &mut ());
+            }
         }
         let error = |slot| match fate {
             Fate::Dropped => WriteError::Dropped,
@@ -324,23 +336,37 @@ fn combine<C: TypeConfig>(
 }
 
 /// Responds to the callers that wait for `entries`, which have just been applied. `commands` is the number of entries
-/// that hold a command, and `outcomes` has one item for each. Returns the awaited log ids that were superseded.
+/// that hold a command, and `outcomes` has one item for each. Those without a caller go to `unclaimed`. Returns the awaited log ids that
+/// were superseded.
 pub(crate) fn respond_to_applied<C: TypeConfig>(
     entries: &Entries<C>,
     commands: usize,
     mut outcomes: impl Iterator<Item = Outcome<C>>,
     responders: &mut Responders<C>,
+    mut unclaimed: Option<&mut Vec<(LogId, Outcome<C>)>>,
 ) -> Vec<LogId> {
     let has_command = |index: &Index| {
         commands == entries.len() || entries.at(*index).is_some_and(|entry| entry.payload.command().is_some())
     };
-    let mut next = entries.range().start;
-    resolve_applied(entries, responders, &mut (), |responder, own, ()| {
-        // Skip the outcomes of commands that have no caller on this node.
-        (next..own.start).filter(has_command).for_each(|_| drop(outcomes.next()));
+    let (mut next, keeps_unclaimed) = (entries.range().start, unclaimed.is_some());
+    let mut skip = |indexes: Range<Index>, outcomes: &mut dyn Iterator<Item = Outcome<C>>| {
+        for (index, outcome) in indexes.filter(has_command).zip(outcomes) {
+            if let Some(unclaimed) = &mut unclaimed {
+                unclaimed.extend(entries.at(index).map(|entry| (entry.log_id, outcome)));
+            }
+        }
+    };
+    let superseded = resolve_applied(entries, responders, &mut (), |responder, own, ()| {
+        if next < own.start {
+            skip(next..own.start, &mut outcomes);
+        }
         responder.respond((own.end - own.start) as usize, outcomes.by_ref());
         next = own.end;
-    })
+    });
+    if keeps_unclaimed {
+        skip(next..entries.range().end, &mut outcomes);
+    }
+    superseded
 }
 
 #[cfg(test)]

@@ -80,6 +80,33 @@ impl Fate {
     }
 }
 
+/// The results of applied commands that no caller has got, in index order. The commit of a forwarded write may overtake the leader's
+/// response, which names its entries.
+pub(crate) struct Unclaimed<T>(VecDeque<(LogId, Option<T>)>);
+
+impl<T> Unclaimed<T> {
+    pub(crate) fn new() -> Self {
+        Self(VecDeque::new())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn extend(&mut self, results: impl IntoIterator<Item = (LogId, T)>) {
+        self.0.extend(results.into_iter().map(|(entry, result)| (entry, Some(result))));
+    }
+
+    pub(crate) fn take(&mut self, entry: LogId) -> Option<T> {
+        let at = self.0.binary_search_by_key(&entry, |(applied, _)| *applied).ok()?;
+        self.0[at].1.take()
+    }
+
+    pub(crate) fn forget_upto(&mut self, index: Index) {
+        while self.0.pop_front_if(|(entry, _)| entry.index <= index).is_some() {}
+    }
+}
+
 /// The error for a write that has got any reply but `Appended`.
 pub(crate) fn write_error<C: TypeConfig>(reply: Reply<C>) -> WriteError<C> {
     match reply {
@@ -123,13 +150,12 @@ impl<R: Run> Pending<R> {
         now: Instant,
         first: LogId,
         runs: Runs<R>,
-        sink: &mut R::Sink,
     ) {
         if engine.leading_term() == Some(first.term) {
             self.orphan_others(engine, now, Some(first.term));
             self.appended(first, runs);
         } else {
-            self.appended_elsewhere(engine, now, assign_log_ids(first, runs), sink);
+            self.appended_elsewhere(engine, now, assign_log_ids(first, runs));
         }
     }
 
@@ -140,20 +166,12 @@ impl<R: Run> Pending<R> {
     }
 
     /// Adds forwarded writes that the leader has appended.
-    fn appended_elsewhere<C: TypeConfig>(
-        &mut self,
-        engine: &Engine<C>,
-        now: Instant,
-        runs: Runs<R>,
-        sink: &mut R::Sink,
-    ) {
+    fn appended_elsewhere<C: TypeConfig>(&mut self, engine: &Engine<C>, now: Instant, runs: Runs<R>) {
         let deadline = now + millis(engine.config().tuning.read_timeout_ms);
         for mut run in runs {
-            // The leader's response may arrive after the entries have gone to the state machine.
-            conclude_before(self.end, &mut run, engine, sink);
-            if 0 < run.count() {
-                self.orphans.push((run, deadline));
-            }
+            // The leader's response may arrive after the entries have gone to the state machine. `review` ends those writes.
+            let tail = (run.entry().index < self.end).then(|| split_at_index(&mut run, self.end)).flatten();
+            self.orphans.extend([run].into_iter().chain(tail).map(|run| (run, deadline)));
         }
     }
 
@@ -176,11 +194,16 @@ impl<R: Run> Pending<R> {
         }
     }
 
-    /// Starts the timeout of the writes that this node cannot commit any more, and ends those that a former leader has lost.
-    /// The log may not reach their indexes before their deadlines.
+    /// Starts the timeout of the writes that this node cannot commit any more. Ends those whose entries were applied before the leader's
+    /// response, and those that a former leader has lost: the log may not reach their indexes before their deadlines.
     #[inline(always)]
     pub(crate) fn review<C: TypeConfig>(&mut self, engine: &Engine<C>, now: Instant, sink: &mut R::Sink) {
         self.orphan_others(engine, now, engine.leading_term().filter(|_| !engine.is_commit_blocked()));
+        if self.has_orphans() {
+            let end = engine.applied().index + 1;
+            self.orphans.iter_mut().for_each(|(run, _)| conclude_before(end, run, engine, sink));
+            self.orphans.retain(|(run, _)| 0 < run.count());
+        }
         let oldest_term = self.orphans.first().map(|(run, _)| run.entry().term);
         if let Some(entry) = oldest_term.and_then(|term| engine.superseded_entry(term)) {
             self.superseded(entry, sink);
@@ -210,7 +233,8 @@ impl<R: Run> Pending<R> {
     /// Removes the writes before `end`, whose entries go to the state machine, and returns them in index order.
     #[inline]
     pub(crate) fn take_before(&mut self, end: Index) -> Runs<R> {
-        self.end = self.end.max(end);
+        let start = self.end;
+        self.end = start.max(end);
         let mut taken = Runs::with_capacity(self.leading.partition_point(|run| run.entry().index < end));
         while let Some(first) = self.leading.front_mut()
             && first.entry().index < end
@@ -221,7 +245,7 @@ impl<R: Run> Pending<R> {
         }
         if !self.orphans.is_empty() {
             for (mut run, deadline) in std::mem::take(&mut self.orphans) {
-                if end <= run.entry().index {
+                if !(start..end).contains(&run.entry().index) {
                     self.orphans.push((run, deadline));
                 } else {
                     self.orphans.extend(split_at_index(&mut run, end).map(|tail| (tail, deadline)));

@@ -188,6 +188,9 @@ pub(crate) fn log_repair<C: TypeConfig>(
     }
     let in_log = in_log.or((last_applied.index == log.purged.index).then_some(log.purged));
     let (mut hard_state, mut truncate, mut purge) = (None, None, None);
+    if applied.membership.membership.is_empty() {
+        check_import(log, last_applied, snapshot)?;
+    }
     if must_reset(log, last_applied, snapshot, in_log)? {
         (truncate, purge) = (in_log.map(|entry| entry.index), Some(last_applied));
         (log.purged, log.last) = (last_applied, last_applied);
@@ -200,6 +203,23 @@ pub(crate) fn log_repair<C: TypeConfig>(
     }
     let write = LogWrite { id: WriteId(0), hard_state, truncate, purge, append: Entries::empty(), commit: 0 };
     Ok((hard_state.is_some() || purge.is_some()).then_some(write))
+}
+
+/// Checks a state without a membership, as an import leaves it until the first entry is applied.
+fn check_import<C: TypeConfig>(log: &LogState<C>, applied: LogId, snapshot: LogId) -> Result<(), StartError> {
+    if log.last == LogId::ZERO && applied != snapshot && !log.hard_state.cluster.is_none() {
+        return Err(StartError::NotImported { applied });
+    }
+    // The old system's next entry has the id of the imported membership, which the node would then never apply.
+    let LogId { term, index } = log.purged;
+    if 0 < index && !log.hard_state.cluster.is_none() && applied == LogId::new(term + 1, index + 1) {
+        return Err(StartError::Incompatible(format!(
+            "the state was imported at entry {}, and the old system has since applied entry {applied} to it. If no node of the new \
+             cluster has led, repeat the move with new logs. Otherwise keep this data, and replace the node with an empty one",
+            log.purged
+        )));
+    }
+    Ok(())
 }
 
 /// Whether the log must be reset to start after the applied state.

@@ -9,7 +9,7 @@ use crate::entries::Entries;
 use crate::error::{ReadError, WriteError};
 use crate::types::{Commands, Index, LogId, TypeConfig};
 
-use super::pending::{Fate, Pending, Run, Runs, resolve_applied, write_error};
+use super::pending::{Fate, Pending, Run, Runs, Unclaimed, resolve_applied, write_error};
 
 /// How a request has ended.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ impl<C: TypeConfig, T> Default for Requests<C, T> {
             appended: Pending::new(),
             reads: Vec::new(),
             applied: 0,
-            results: Results { responses: VecDeque::new(), outcomes: Vec::new() },
+            results: Results { responses: Unclaimed::new(), outcomes: Vec::new() },
         }
     }
 }
@@ -130,7 +130,7 @@ impl<C: TypeConfig, T> Requests<C, T> {
 
     fn on_write_reply(&mut self, engine: &Engine<C>, now: Instant, run: Callers<C, T>, reply: Reply<C>) {
         if let Reply::Appended { first } = reply {
-            return self.appended.on_appended(engine, now, first, Runs::from_iter([run]), &mut self.results);
+            return self.appended.on_appended(engine, now, first, Runs::from_iter([run]));
         }
         let error = write_error(reply);
         let outcome = || match &error {
@@ -187,7 +187,7 @@ impl<C: TypeConfig, T> Requests<C, T> {
         }));
         // An entry can overtake the reply that names it, but follows all that was applied when its write began.
         let settled = self.writes.first_key_value().map_or(applied, |(_, (_, began))| *began);
-        while self.results.responses.pop_front_if(|(entry, _)| entry.index <= settled).is_some() {}
+        self.results.responses.forget_upto(settled);
         std::mem::take(&mut self.results.outcomes)
     }
 
@@ -198,16 +198,14 @@ impl<C: TypeConfig, T> Requests<C, T> {
 }
 
 struct Results<C: TypeConfig, T> {
-    /// The recent responses that no caller has got, in index order. `None` stands for an expired session, or a taken response.
-    responses: VecDeque<(LogId, Option<C::Response>)>,
+    /// `None` stands for an expired session.
+    responses: Unclaimed<Option<C::Response>>,
     outcomes: Vec<(T, Outcome<C>)>,
 }
 
 impl<C: TypeConfig, T> Results<C, T> {
     fn outcome(&mut self, entry: LogId, fate: Fate) -> Outcome<C> {
-        let position = self.responses.binary_search_by_key(&entry.index, |(applied, _)| applied.index);
-        let found = position.ok().filter(|&at| self.responses[at].0 == entry);
-        match (found.map(|at| self.responses[at].1.take()), fate) {
+        match (self.responses.take(entry), fate) {
             (Some(Some(response)), _) => Outcome::Applied { entry, response },
             (Some(None), _) => Outcome::NotApplied(WriteError::SessionOver),
             (None, Fate::Committed) => Outcome::Committed { entry },

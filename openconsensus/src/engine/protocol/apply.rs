@@ -55,14 +55,12 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called once per
     /// collection of effects.
-    pub(super) fn apply(&mut self, now: Instant) -> Option<Apply<C>> {
+    pub(super) fn apply(&mut self) -> Option<Apply<C>> {
         if self.withholds_entries() {
             return None;
         }
         let start = self.log.dispatched() + 1;
         let ready = self.log.committed().min(self.log.stable());
-        let ready =
-            if self.forwarded.is_empty() { ready } else { ready.min(self.applicable_despite_forwarded(now)) };
         if ready < start {
             return None;
         }

@@ -184,7 +184,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.observe_apply(now);
         if self.may_dispatch() {
-            effects.apply = self.apply(now);
+            effects.apply = self.apply();
         }
         if self.writes.has_work(&self.log) {
             effects.write = self.writes.take(now, self.hard_state(), &mut self.log);

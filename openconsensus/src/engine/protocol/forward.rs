@@ -31,16 +31,12 @@ pub(super) struct Forwarded<C: TypeConfig> {
     pub(super) timeout_reply: Reply<C>,
     /// The schema version of a write, if its callers are to learn why the leader rejects it.
     version: Option<u32>,
-    /// The number of commands, or 0 for a membership change.
-    count: u64,
-    /// The entries up to this one need not wait for the response.
-    applicable: Index,
-    /// The latest id that the engine had allocated, which tells the read requests that preceded this one.
-    pub(super) after_id: u64,
+    /// An entry that precedes those of the request.
+    after: Index,
 }
 
 // The request determines the reply.
-fingerprint!(Forwarded<C> { value: request, number, term, applicable, after_id; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes, count });
+fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes, after });
 
 impl<C: TypeConfig> Engine<C> {
     /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
@@ -60,13 +56,16 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Registers a request to forward, and returns its number. It is never retried: without a response this node cannot
     /// know whether the leader has executed it, and a retry could execute it twice.
-    pub(super) fn forward(&mut self, now: Instant, request: RequestId, timeout_reply: Reply<C>) -> u64 {
+    pub(super) fn forward(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        timeout_reply: Reply<C>,
+        keeps_order: bool,
+    ) -> u64 {
         let follows_pending = self.forwarded.last().is_some_and(|earlier| earlier.term == self.term);
-        self.last_forwarded = self.last_forwarded.next(follows_pending);
-        let (number, deadline) = (self.last_forwarded.0, now + millis(self.config.tuning.read_timeout_ms));
-        // The leader may yet replace entries of earlier terms.
-        let last = self.log.last();
-        let applicable = if last.term == self.term { last.index } else { self.log.committed() };
+        let number = self.numbering.next(follows_pending, keeps_order);
+        let deadline = now + millis(self.config.tuning.read_timeout_ms);
         self.timers.set_earlier(Timer::Write, deadline);
         self.dirty = Dirty::All;
         self.forwarded.push(Forwarded {
@@ -78,9 +77,7 @@ impl<C: TypeConfig> Engine<C> {
             deadline,
             timeout_reply,
             version: None,
-            count: 0,
-            applicable,
-            after_id: self.last_id,
+            after: self.log.committed(),
         });
         number
     }
@@ -98,7 +95,7 @@ impl<C: TypeConfig> Engine<C> {
         commands: Commands<C>,
         leader: C::NodeId,
     ) {
-        let number = self.forward(now, request, Reply::WriteUnanswered);
+        let number = self.forward(now, request, Reply::WriteUnanswered, commands.keeps_order);
         let version = self.schemas.version_to_report(&commands);
         let is_prompt = commands.version() <= self.schema_version();
         let has_session = commands.session_writes().any(|write| write.is_some());
@@ -106,7 +103,6 @@ impl<C: TypeConfig> Engine<C> {
         let commands = Entries::from(commands);
         if let Some(forwarded) = self.forwarded.last_mut() {
             (forwarded.version, forwarded.bytes) = (version, is_prompt.then(|| commands.size_bytes()));
-            forwarded.count = commands.len() as u64;
         }
         // A session can retry safely, so it does not wait for a sign of loss, which may never come.
         if has_session {
@@ -119,13 +115,11 @@ impl<C: TypeConfig> Engine<C> {
 
     pub(super) fn on_write_response(&mut self, now: Instant, number: u64, answer: WriteResult) {
         let Some(at) = self.forwarded.iter().position(|forwarded| forwarded.number == number) else { return };
-        let Forwarded { request, sent_at, count, .. } = self.forwarded.remove(at);
+        let Forwarded { request, sent_at, .. } = self.forwarded.remove(at);
         self.forward_latency = now.saturating_duration_since(sent_at);
         self.reply_to_write(request, answer);
-        if let WriteResult::Appended { first } = answer {
-            self.allow_applying(at, (first.index + count).saturating_sub(1));
-        }
-        // The leader has responded to the earlier writes, or has skipped them.
+        self.numbering.on_response(number);
+        // The earlier writes or their responses are lost or overtaken.
         if 0 < at {
             self.doubt_writes(now, ..number);
         }
@@ -142,24 +136,10 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The last entry that the state machine may get now, while requests await their responses.
-    ///
-    /// The commit of a forwarded write may overtake the response that names its entries. The driver would not know whose they are,
-    /// and discard the state machine's responses. So entries that may be those of such a write wait, for up to an election timeout.
-    pub(super) fn applicable_despite_forwarded(&mut self, now: Instant) -> Index {
-        let patience = millis(self.config.election_timeout_ms);
-        let Some(write) = self.forwarded.iter().find(|it| 0 < it.count && now < it.sent_at + patience) else {
-            return Index::MAX;
-        };
-        if write.applicable < self.log.committed() {
-            self.timers.set_earlier(Timer::Write, write.sent_at + patience);
-        }
-        write.applicable
-    }
-
-    /// Lets the entries up to `index` be applied, without the responses to the requests from the position `from` on.
-    pub(super) fn allow_applying(&mut self, from: usize, index: Index) {
-        self.forwarded[from..].iter_mut().for_each(|write| write.applicable = write.applicable.max(index));
+    /// While forwarded requests await their responses: an entry that precedes all of theirs. Their commit may overtake those responses.
+    #[inline]
+    pub(crate) fn unanswered_after(&self) -> Option<Index> {
+        self.forwarded.first().map(|oldest| oldest.after)
     }
 
     pub(in crate::engine) fn reject_forwarded_write(
@@ -210,6 +190,7 @@ impl<C: TypeConfig> Engine<C> {
             if forwarded.term == term && forwarded.bytes.is_some() {
                 self.forward_latency = now.saturating_duration_since(forwarded.sent_at);
             }
+            self.numbering.give_up();
             self.effects.replies.push((forwarded.request, forwarded.timeout_reply));
         }
         if let Some(next) = self.forwarded.iter().map(|forwarded| forwarded.deadline).min() {

@@ -174,8 +174,6 @@ impl<C: TypeConfig> Engine<C> {
             |read: &mut PendingRead| read.sent.is_some_and(|sent| sent <= id) && (read.by_lease || !by_lease);
         let completed = self.reads.extract_if(.., is_covered);
         self.effects.replies.extend(completed.map(|read| (read.request, Reply::ReadReady { index })));
-        // On a distant follower, most reads would otherwise wait for the response to a later write.
-        self.allow_applying(self.forwarded.partition_point(|write| write.after_id < id), index);
     }
 
     pub(super) fn on_read_timeout(&mut self, now: Instant) {

@@ -262,7 +262,16 @@ impl World {
             }
             EventKind::Write { node, count } => {
                 let (request, commands) = clients.write(node, count, self.command_bytes_max);
-                Input::Write { request, commands: commands.into() }
+                let commands = openconsensus::Commands::from(commands);
+                let is_streamed = request.0.is_multiple_of(3);
+                Input::Write {
+                    request,
+                    commands: if is_streamed {
+                        openconsensus::unstable::keep_order(commands)
+                    } else {
+                        commands
+                    },
+                }
             }
             EventKind::Read { node, by_lease } => {
                 let floor = self.oracle.committed();

@@ -4,6 +4,7 @@ use std::assert_matches;
 use std::ops::Range;
 
 use openconsensus::engine::{Input, Reply, RequestId};
+use openconsensus::unstable::keep_order;
 use openconsensus::wire::{AppendResult, Body, WriteResult};
 use openconsensus::{Commands, Condition, Config, Entry, LogId, Message, Payload, SessionId, SessionWrite};
 use openconsensus_internal_tests::engines::{
@@ -45,6 +46,16 @@ fn forward(cluster: &mut Cluster, commands: Range<u64>) -> (Vec<RequestId>, Vec<
     (commands.map(|command| cluster.write(2, command)).collect(), cluster.intercept(is_request))
 }
 
+/// Like [`forward`], for the writes of a stream.
+fn stream(cluster: &mut Cluster, commands: impl Iterator<Item = u64>) -> (Vec<RequestId>, Vec<Letter>) {
+    let mut write = |command| {
+        let (request, commands) = (cluster.request(), keep_order(vec![command].into()));
+        cluster.step(2, Input::Write { request, commands });
+        request
+    };
+    (commands.map(&mut write).collect(), cluster.intercept(is_request))
+}
+
 /// Delivers all messages in a random order, each request twice.
 fn settle_in_any_order(cluster: &mut Cluster, random: &mut fastrand::Rng) {
     let mut letters = Vec::new();
@@ -61,14 +72,16 @@ fn settle_in_any_order(cluster: &mut Cluster, random: &mut fastrand::Rng) {
 
 /// A transport with a task for each message does that.
 #[test]
-fn writes_that_overtake_each_other_are_applied_once_and_in_order() {
+fn writes_that_overtake_each_other_are_applied_once() {
     for seed in 0..10 {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
         let writes = Vec::from_iter((0..100).map(|command| cluster.write(2, command)));
         settle_in_any_order(&mut cluster, &mut fastrand::Rng::with_seed(seed));
         cluster.run(ELECTION_TIMEOUT_MS);
-        assert_eq!(cluster.commands(2), Vec::from_iter(0..100), "seed {seed}");
+        let mut commands = cluster.commands(2);
+        commands.sort_unstable();
+        assert_eq!(commands, Vec::from_iter(0..100), "seed {seed}");
         assert!(writes.iter().all(|write| cluster.outcome(*write) == Outcome::Applied), "seed {seed}");
     }
 }
@@ -91,7 +104,7 @@ fn copy_that_shares_its_commands_counts_as_lost() {
 fn write_that_the_leader_has_stopped_waiting_for_is_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let (writes, requests) = forward(&mut cluster, 0..5);
+    let (writes, requests) = stream(&mut cluster, 0..5);
     [3, 1, 4].into_iter().for_each(|at| cluster.deliver(duplicate(&requests[at])));
     cluster.run(Config::default().election_timeout_ms / 2 + 1);
     assert_eq!(cluster.commands(1), [1, 3, 4]);
@@ -109,16 +122,16 @@ fn write_that_the_leader_has_stopped_waiting_for_is_rejected() {
 fn leader_does_not_wait_for_a_write_that_the_follower_has_given_up() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    drop(forward(&mut cluster, 0..1));
+    drop(stream(&mut cluster, 0..1));
     cluster.run(Config::default().tuning.read_timeout_ms + 100);
-    cluster.write(2, 1);
+    stream(&mut cluster, 1..2).1.into_iter().for_each(|request| cluster.deliver(request));
     cluster.settle();
     assert_eq!(cluster.commands(1), [1]);
     // Nor does the next leader wait for one of an earlier term.
-    drop(forward(&mut cluster, 2..3));
+    drop(stream(&mut cluster, 2..3));
     cluster.transfer(1, Some(3));
     cluster.run(3 * ELECTION_TIMEOUT_MS);
-    cluster.write(2, 3);
+    stream(&mut cluster, 3..4).1.into_iter().for_each(|request| cluster.deliver(request));
     cluster.settle();
     assert_eq!(cluster.commands(3), [1, 3]);
 }
@@ -127,11 +140,11 @@ fn leader_does_not_wait_for_a_write_that_the_follower_has_given_up() {
 fn writes_from_before_a_restart_are_ordered_apart() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let (_, old) = forward(&mut cluster, 0..2);
+    let (_, old) = stream(&mut cluster, 0..2);
     cluster.crash(2);
     cluster.restart(2);
     cluster.run(ELECTION_TIMEOUT_MS);
-    let (writes, new) = forward(&mut cluster, 2..4);
+    let (writes, new) = stream(&mut cluster, 2..4);
     for request in [&old[1], &new[1], &new[0], &old[0], &old[0], &old[1], &new[0], &new[1]] {
         cluster.deliver(duplicate(request));
     }
@@ -144,7 +157,7 @@ fn writes_from_before_a_restart_are_ordered_apart() {
 fn leader_that_steps_down_rejects_the_writes_that_wait_for_their_turn() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let (writes, requests) = forward(&mut cluster, 0..2);
+    let (writes, requests) = stream(&mut cluster, 0..2);
     cluster.deliver(duplicate(&requests[1]));
     let response = Body::AppendResponse { result: AppendResult::StaleTerm };
     cluster.receive(1, 3, Message::new(cluster.term(1) + 1, response));
@@ -165,8 +178,8 @@ fn leader_stops_waiting_once_the_later_writes_reach_its_limit() {
     drop(forward(&mut cluster, 0..1));
     let last = cluster.metrics(1).last;
     for expected in [true, false] {
-        (0..count).for_each(|number| _ = cluster.write(2, sized_command(number, 1 << 20)));
-        cluster.intercept(is_request).into_iter().for_each(|request| cluster.deliver(request));
+        let (_, requests) = stream(&mut cluster, (0..count).map(|number| sized_command(number, 1 << 20)));
+        requests.into_iter().for_each(|request| cluster.deliver(request));
         assert_eq!(cluster.metrics(1).last == last, expected);
     }
 }
@@ -208,42 +221,53 @@ fn numbers_of_forwarded_writes_increase() {
     assert!(numbers.is_sorted_by(|earlier, later| earlier < later), "{numbers:?}");
 }
 
-/// The state machine's response is lost unless the driver knows beforehand whose entry it applies.
 #[test]
-fn follower_briefly_delays_entries_that_may_be_those_of_its_write() {
-    let timeout_ms = Config::default().election_timeout_ms;
-    for ending in ["response", "timeout"] {
+fn stream_keeps_its_order_among_other_writes() {
+    for seed in 0..10 {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
-        for command in [7, 8] {
-            cluster.write(2, command);
-        }
-        cluster.intercept(is_request).into_iter().for_each(|request| cluster.deliver(request));
-        let [first, second] = cluster.intercept(is_response).try_into().unwrap();
-        cluster.deliver(first);
-        cluster.run(timeout_ms - 10);
-        assert_eq!((cluster.commands(1), cluster.commands(2)), (vec![7, 8], vec![7]));
-        cluster.read(2);
-        cluster.settle();
-        assert_eq!(cluster.commands(2), [7], "the response to a later read has overtaken that to the write");
-        match ending {
-            "response" => cluster.deliver(second),
-            _ => cluster.run(11),
-        }
-        cluster.settle();
-        assert_eq!(cluster.commands(2), [7, 8], "{ending}");
+        let writes = Vec::from_iter((0..100).map(|command| {
+            let (request, commands) = (cluster.request(), Commands::from(vec![command]));
+            let commands = if command % 3 == 1 { keep_order(commands) } else { commands };
+            cluster.step(2, Input::Write { request, commands });
+            request
+        }));
+        settle_in_any_order(&mut cluster, &mut fastrand::Rng::with_seed(seed));
+        let commands = cluster.commands(1);
+        assert_eq!(commands.len(), 100, "seed {seed}");
+        assert!(commands.iter().filter(|command| *command % 3 == 1).is_sorted(), "seed {seed}: {commands:?}");
+        cluster.run(ELECTION_TIMEOUT_MS);
+        assert!(writes.iter().all(|write| cluster.outcome(*write) == Outcome::Applied), "seed {seed}");
     }
 }
 
 #[test]
-fn read_on_a_follower_does_not_wait_for_a_later_write() {
+fn lost_write_delays_neither_later_writes_nor_the_state_of_its_follower() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    cluster.write(1, 7);
-    cluster.read(2);
-    cluster.write(2, 8);
-    cluster.settle_but(is_request);
-    assert_eq!(cluster.commands(2), [7]);
+    drop(forward(&mut cluster, 0..1));
+    cluster.write(2, 1);
+    cluster.settle();
+    cluster.write(1, 2);
+    cluster.settle();
+    assert_eq!(cluster.commands(2), [1, 2]);
+}
+
+/// Its caller may have written again, and the old value would then replace the new one.
+#[test]
+fn write_that_has_ended_unknown_does_not_follow_a_later_one() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    let (writes, mut late) = forward(&mut cluster, 0..1);
+    cluster.run(Config::default().tuning.read_timeout_ms - 10);
+    drop(forward(&mut cluster, 1..2));
+    cluster.run(20);
+    assert_matches!(cluster.reply(writes[0]), Some(Reply::WriteUnanswered));
+    cluster.write(2, 2);
+    cluster.settle();
+    cluster.deliver(late.remove(0));
+    cluster.settle();
+    assert_eq!(cluster.commands(1), [2]);
 }
 
 #[test]
@@ -283,8 +307,6 @@ fn forwarded_write_ends_early_after_a_sign_of_its_loss() {
         cluster.run(2 * timeout_ms);
         if is_overtaken {
             cluster.write(2, 8);
-            // The leader waits that long for the first write.
-            cluster.run(timeout_ms / 2);
         } else {
             cluster.step(2, Input::Unreachable { peer: 1 });
         }

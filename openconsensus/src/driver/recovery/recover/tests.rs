@@ -232,6 +232,26 @@ fn conflicting_log_is_reset_to_snapshot() {
     assert_eq!((recovered.purged, recovered.last), (at(4, 5), at(4, 5)));
 }
 
+#[test]
+fn import_that_was_interrupted_or_overtaken_by_the_old_system_is_named() {
+    let start = |purged: Option<LogId>, applied| {
+        let (mut log, machine) = (FakeLog::default(), FakeStateMachine::default());
+        let (store, cluster) = (crate::StoreId::new(1), crate::ClusterId::new(2));
+        block_on(log.save_hard_state(crate::HardState {
+            term: 4,
+            store,
+            cluster,
+            ..crate::HardState::default()
+        }))
+        .unwrap();
+        purged.into_iter().for_each(|upto| block_on(log.purge(upto)).unwrap());
+        machine.with(|state| state.applied.last_applied = applied);
+        plan(&log, &machine).unwrap_err().to_string()
+    };
+    assert!(start(None, at(3, 20)).contains("has not been imported"));
+    assert!(start(Some(at(3, 20)), at(4, 21)).contains("the old system has since applied"));
+}
+
 /// What an embedder is told: whether to restore the snapshot, the calls of the log, and the engine's last and applied entries.
 fn plan(
     log: &FakeLog,

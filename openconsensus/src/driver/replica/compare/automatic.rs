@@ -76,7 +76,7 @@ impl<C: TypeConfig> Replica<C> {
         let (is_due, state) = (due.is_some_and(|due| due <= now), self.comparisons.as_deref());
         let is_wanted = is_due && self.leads_others() && state.is_none_or(|it| it.calls.is_empty());
         let held = state.is_some_and(|it| it.automatic.is_some()).into();
-        let demand = Demand { held, wanted: is_wanted.into(), is_urgent: false };
+        let demand = Demand { held, wanted: is_wanted.into(), ..Demand::default() };
         let has_turn =
             self.shares.as_mut().is_none_or(|it| it.share_comparisons(demand, &self.engine, &self.waker));
         if !is_due || is_wanted && !has_turn {

@@ -101,7 +101,7 @@ impl Fixture {
     fn apply(&self, range: Range<Index>) -> Vec<ResponseHandle<U64>> {
         let (responders, handles) = appended(LogId::new(1, range.start), (range.end - range.start) as usize);
         let apply = Apply { entries: entries(1, range.clone()), range };
-        self.push_entries(Committed { apply, responders });
+        self.push_entries(Committed { apply, responders, keeps_unclaimed: false });
         handles
     }
 
@@ -193,7 +193,7 @@ fn evicted_entries_are_read_from_the_log() {
     fixture.log.add(&entries(1, 1..9));
     for (in_memory, range) in [(Entries::empty(), 1..5), (entries(1, 5..7), 5..7), (Entries::empty(), 7..9)] {
         let apply = Apply { entries: in_memory, range };
-        fixture.push_entries(Committed { apply, responders: Responders::new() });
+        fixture.push_entries(Committed { apply, responders: Responders::new(), keeps_unclaimed: false });
     }
     fixture.runtime.run();
     let batches = fixture.state_machine.with(|state| state.batches.concat());
@@ -208,6 +208,7 @@ fn missing_committed_entry_stops_node() {
     fixture.push_entries(Committed {
         apply: Apply { entries: Entries::empty(), range: 1..7 },
         responders: Responders::new(),
+        keeps_unclaimed: false,
     });
     fixture.runtime.run();
     let fatal = fixture.shared.fatal().unwrap().to_string();
@@ -262,7 +263,7 @@ fn entries_apply_on_top_of_installed_snapshot() {
     let _cancel = fixture.install(eight_bytes(), Some(8));
     assert_eq!(fixture.reported(), ["installed 7 true"]);
     let apply = Apply { entries: entries(3, 10..11), range: 10..11 };
-    fixture.push_entries(Committed { apply, responders: Responders::new() });
+    fixture.push_entries(Committed { apply, responders: Responders::new(), keeps_unclaimed: false });
     fixture.runtime.run();
     assert_eq!(fixture.reported(), ["applied 10(t3)"]);
     assert_eq!(fixture.state_machine.with(|state| state.sum), 510);

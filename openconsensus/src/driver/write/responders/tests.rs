@@ -42,7 +42,7 @@ fn apply(from: Index, terms: &[Term], responders: &mut Responders<U64>) -> Vec<L
     let entry = |(term, index): (&Term, Index)| Entry::new(LogId::new(*term, index), Payload::Command(0));
     let entries: Vec<_> = terms.iter().zip(from..).map(entry).collect();
     let responses: Vec<_> = entries.iter().map(|entry| entry.log_id.index * 10).collect();
-    respond_to_applied(&entries.into(), responses.len(), responses.into_iter().map(Ok), responders)
+    respond_to_applied(&entries.into(), responses.len(), responses.into_iter().map(Ok), responders, None)
 }
 
 fn ranges(responders: &Responders<U64>) -> Vec<(Term, Range<Index>)> {
@@ -110,12 +110,14 @@ fn late_reply_tells_what_the_log_shows() {
     let mut pending = Pending::new();
     pending.covered_by_snapshot(&engine, 5, &mut ());
     let (responders, mut lost) = single_writes(2);
-    pending.on_appended(&engine, start(), LogId::new(1, 5), responders, &mut ());
-    assert_eq!(poll_each(&mut lost), [dropped(), None]);
+    pending.on_appended(&engine, start(), LogId::new(1, 5), responders);
+    pending.review(&engine, start(), &mut ());
+    assert_eq!(poll_each(&mut lost), [dropped(), dropped()]);
 
     let ((mut responders, _handles), (on_commit, mut committed)) = (single_writes(1), oneshot::channel());
     responders[0].on_commit = Some(on_commit);
-    pending.on_appended(&engine, start(), LogId::new(2, 4), responders, &mut ());
+    pending.on_appended(&engine, start(), LogId::new(2, 4), responders);
+    pending.review(&engine, start(), &mut ());
     assert_eq!(committed.try_recv(), Ok(Some(LogId::new(2, 4))));
 }
 
@@ -162,7 +164,7 @@ fn responses_skip_entries_without_commands() {
     // Entries 5, 6, 8 and 9 hold commands.
     let entries: Entries<U64> = (4..10).map(entry).collect::<Vec<_>>().into();
     let outcomes = [50, 60, 80, 90].into_iter().map(Ok);
-    assert_eq!(respond_to_applied(&entries, 4, outcomes, &mut all), []);
+    assert_eq!(respond_to_applied(&entries, 4, outcomes, &mut all, None), []);
     assert_eq!(
         (poll_each(&mut first), poll_each(&mut last_handles)),
         (vec![Some(Ok(60))], vec![Some(Ok(90))])

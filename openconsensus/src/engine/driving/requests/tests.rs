@@ -129,7 +129,7 @@ fn each_caller_gets_the_response_of_its_entry() {
     assert_matches!(node.outcomes()[..], [('a', Outcome::Applied { response: 40, entry })] if entry.index == 4);
     node.commit(2, 2);
     assert_matches!(node.outcomes()[..], [('b', Outcome::Applied { response: 50, .. })]);
-    assert!(node.requests.results.responses.is_empty());
+    assert_eq!(node.requests.results.responses.len(), 0);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn reply_that_its_entry_has_overtaken_still_gets_the_response() {
     assert_matches!(node.outcomes()[..], [('b', Outcome::Applied { response: 50, .. })]);
     node.appended(6);
     assert_matches!(node.outcomes()[..], [('c', Outcome::Applied { response: 60, .. })]);
-    assert!(node.requests.results.responses.is_empty(), "no write waits for a reply");
+    assert_eq!(node.requests.results.responses.len(), 0, "no write waits for a reply");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use crate::engine::Engine;
+use crate::message::LARGE_SNAPSHOT_BYTES;
 use crate::types::TypeConfig;
 
 /// Whether an automatic build may begin.
@@ -30,6 +31,23 @@ impl<C: TypeConfig> Engine<C> {
     /// What the next automatic snapshot will write, as far as the latest one shows. A flush counts as nothing.
     pub(crate) fn build_cost_bytes(&self) -> u64 {
         if self.snapshots().is_on_demand() { 0 } else { self.snapshots().size_bytes }
+    }
+
+    /// The size of the latest snapshot, or 0 if that is unknown.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.snapshots().size_bytes
+    }
+
+    /// By how much the next build may exceed the host's limit. A large one leaves a turn to the others, which would otherwise wait for
+    /// minutes. One that the disk needs gets a turn more, because the wait could stop the node.
+    pub(crate) fn build_margin(&self) -> i8 {
+        let is_large = LARGE_SNAPSHOT_BYTES < self.snapshot_bytes();
+        let has_history = 0 < self.log().purged().index || LARGE_SNAPSHOT_BYTES < self.log_bytes();
+        if self.snapshots().last.index < self.compaction.released {
+            (!is_large).into()
+        } else {
+            -i8::from(is_large || self.snapshot_bytes() == 0 && has_history)
+        }
     }
 
     /// Retains only the latest `keep_bytes` of the present log, and builds a snapshot if the purge needs one.

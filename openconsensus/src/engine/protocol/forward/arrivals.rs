@@ -1,7 +1,8 @@
-//! The leader's side of forwarding: it executes the requests of each follower at most once, and in the order in which they were sent.
+//! The leader's side of forwarding: it executes each request of a follower at most once, although the network may lose, duplicate and
+//! reorder them.
 //!
-//! The network may lose, duplicate and reorder them, and a [stream](crate::Raft::write_stream) promises its order. So the leader holds a
-//! request that has overtaken another one. If that one does not arrive in time, the leader skips it, and rejects it should it arrive later.
+//! Most are executed as they arrive. But a [stream](crate::Raft::write_stream) promises its order, so the leader holds such a request if it has
+//! overtaken another one. If that one does not arrive in time, the leader skips it, and rejects it should it arrive later.
 //!
 //! A request is valid only in the term in which it was sent, so this state need not outlive the leadership.
 
@@ -18,20 +19,20 @@ use crate::error::ChangeMembershipError;
 use crate::message::{Message, WriteResult};
 use crate::types::{Commands, Condition, LogId, MembershipChange, TypeConfig};
 
-use super::number::Number;
+use super::number::{Number, Order};
 
 /// For how many starts of one node id a leader deduplicates requests. Workers may reuse their ids for years of one term.
 const PROCESSES_MAX: usize = 1024;
 
-/// How many runs of skipped requests a leader remembers for each peer. It takes a request of an earlier run for a duplicate.
+/// How many runs of missing requests a leader remembers for each peer. It takes a request of an earlier run for a duplicate.
 const GAPS_MAX: usize = 256;
 
 /// What the leader has received from one peer.
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine::protocol) struct Arrivals<C: TypeConfig> {
-    /// Each process with the position of its latest executed request, oldest first.
-    latest: Vec<(u64, u64)>,
-    /// Positions of a process that the leader has skipped, and so never executes. Oldest first.
+    /// Oldest first.
+    processes: Vec<Process>,
+    /// The positions of a process that precede its latest request, and were not executed. Oldest first.
     gaps: VecDeque<(u64, Range<u64>)>,
     /// The requests that wait for earlier ones, by process and position.
     held: BTreeMap<(u64, u64), Held<C>>,
@@ -39,7 +40,17 @@ pub(in crate::engine::protocol) struct Arrivals<C: TypeConfig> {
 }
 
 // No model forwards requests.
-fingerprint!(Arrivals<C> { value: latest, gaps; nothing: held, held_bytes });
+fingerprint!(Arrivals<C> { value: processes, gaps; nothing: held, held_bytes });
+
+/// One start of a peer.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Process {
+    id: u64,
+    /// The highest position that was executed.
+    latest: u64,
+    /// No request before this position is executed any more.
+    fence: u64,
+}
 
 #[derive(Clone, Debug)]
 struct Held<C: TypeConfig> {
@@ -78,7 +89,10 @@ impl<C: TypeConfig> Engine<C> {
         let Some(commands) = commands.into_commands() else { return };
         let (requester, condition) = (Requester::Peer { peer: from, id: number }, condition.map(|it| *it));
         match self.turn_of(from, process, Number(number)) {
-            Turn::Execute => self.execute_write(now, requester, commands.only_if(condition)),
+            Turn::Execute => {
+                self.execute_write(now, requester, commands.only_if(condition));
+                self.release(now, from, process, 0);
+            }
             Turn::Queue => {
                 self.queue(now, from, process, Number(number), Request::Write(commands.into(), condition));
             }
@@ -150,7 +164,7 @@ impl<C: TypeConfig> Engine<C> {
         let limit = self.config.uncommitted_bytes_max.saturating_sub(self.log.uncommitted_bytes());
         let held: u64 =
             self.as_leader().iter().flat_map(|it| it.arrivals.values()).map(|it| it.held_bytes).sum();
-        let waits = number.follows_pending() && held + request.size_bytes() < limit;
+        let waits = number.order() == Order::After && held + request.size_bytes() < limit;
         let Some(arrivals) = self.arrivals_of(from) else { return };
         arrivals.held_bytes += request.size_bytes();
         arrivals
@@ -160,7 +174,7 @@ impl<C: TypeConfig> Engine<C> {
         self.release(now, from, process, if waits { 0 } else { number.position() });
     }
 
-    /// Executes the held requests of `process` up to the position `upto`, and those that follow without a gap.
+    /// Executes the held requests of `process` up to the position `upto`, and those whose turn that brings.
     fn release(&mut self, now: Instant, peer: C::NodeId, process: u64, upto: u64) {
         while let Some(held) = self.arrivals_of(peer).and_then(|arrivals| arrivals.take_next(process, upto)) {
             self.execute_request(now, peer, held.number, held.request);
@@ -202,34 +216,60 @@ impl<C: TypeConfig> Engine<C> {
 impl<C: TypeConfig> Arrivals<C> {
     /// A request that it says to execute counts as executed.
     fn turn_of(&mut self, process: u64, number: Number) -> Turn {
-        let (latest, position) = (*self.latest_of(process), number.position());
-        if position <= latest {
-            // The rejection of an executed request could overtake its first response.
-            let is_skipped = self.gaps.iter().any(|(of, gap)| *of == process && gap.contains(&position));
-            if is_skipped { Turn::Reject } else { Turn::Ignore }
-        } else if self.held.is_empty() && (position == latest + 1 || !number.follows_pending()) {
-            self.advance(process, position);
-            Turn::Execute
-        } else if self.held.contains_key(&(process, position)) {
-            Turn::Ignore
-        } else {
-            Turn::Queue
+        let (Process { latest, fence, .. }, position) = (*self.process(process), number.position());
+        let is_executed = position <= latest && self.gap_with(process, position).is_none();
+        // The rejection of an executed request could overtake its first response.
+        if is_executed || self.held.contains_key(&(process, position)) {
+            return Turn::Ignore;
         }
+        let is_due = match number.order() {
+            _ if position < fence => return Turn::Reject,
+            Order::Any => true,
+            Order::Fence => self.held.is_empty(),
+            Order::After => self.held.is_empty() && self.is_next(process, position),
+        };
+        if !is_due {
+            return Turn::Queue;
+        }
+        self.mark_executed(process, number);
+        Turn::Execute
     }
 
-    /// Takes the first held request of `process`, if its position is the next one or at most `upto`.
+    /// Takes the first held request of `process`, if it is the next one or its position is at most `upto`.
     fn take_next(&mut self, process: u64, upto: u64) -> Option<Held<C>> {
-        let upto = upto.max(self.latest_of(process).saturating_add(1));
-        let ((_, position), held) =
-            self.held.extract_if((process, 0)..=(process, upto), |_, _| true).next()?;
+        let (&(_, position), _) = self.held.range((process, 0)..=(process, u64::MAX)).next()?;
+        if upto < position && !self.is_next(process, position) {
+            return None;
+        }
+        let held = self.held.remove(&(process, position))?;
         self.held_bytes -= held.request.size_bytes();
-        self.advance(process, position);
+        self.mark_executed(process, held.number);
         Some(held)
     }
 
-    fn advance(&mut self, process: u64, position: u64) {
-        let gap = std::mem::replace(self.latest_of(process), position) + 1..position;
-        if !gap.is_empty() {
+    /// Whether no request before `position` can still be executed.
+    fn is_next(&mut self, process: u64, position: u64) -> bool {
+        let Process { latest, fence, .. } = *self.process(process);
+        let is_open = |gap: &Range<u64>| gap.start < position && fence < gap.end - 1;
+        position - 1 <= latest && !self.gaps.iter().any(|(of, gap)| *of == process && is_open(gap))
+    }
+
+    fn gap_with(&self, process: u64, position: u64) -> Option<usize> {
+        self.gaps.iter().rposition(|(of, gap)| *of == process && gap.contains(&position))
+    }
+
+    fn mark_executed(&mut self, process: u64, number: Number) {
+        let (state, position) = (self.process(process), number.position());
+        if number.order() != Order::Any {
+            state.fence = position;
+        }
+        let missing = if state.latest < position {
+            [std::mem::replace(&mut state.latest, position) + 1..position, 0..0]
+        } else {
+            let gap = self.gap_with(process, position).and_then(|at| self.gaps.remove(at));
+            gap.map_or([0..0, 0..0], |(_, gap)| [gap.start..position, position + 1..gap.end])
+        };
+        for gap in missing.into_iter().filter(|gap| !gap.is_empty()) {
             if GAPS_MAX <= self.gaps.len() {
                 self.gaps.pop_front();
             }
@@ -237,15 +277,15 @@ impl<C: TypeConfig> Arrivals<C> {
         }
     }
 
-    fn latest_of(&mut self, process: u64) -> &mut u64 {
-        let at = self.latest.iter().rposition(|(known, _)| *known == process).unwrap_or_else(|| {
-            if PROCESSES_MAX <= self.latest.len() {
-                self.latest.remove(0);
+    fn process(&mut self, id: u64) -> &mut Process {
+        let at = self.processes.iter().rposition(|known| known.id == id).unwrap_or_else(|| {
+            if PROCESSES_MAX <= self.processes.len() {
+                self.processes.remove(0);
             }
-            self.latest.push((process, 0));
-            self.latest.len() - 1
+            self.processes.push(Process { id, latest: 0, fence: 0 });
+            self.processes.len() - 1
         });
-        &mut self.latest[at].1
+        &mut self.processes[at]
     }
 }
 

@@ -159,7 +159,7 @@ impl<C: TypeConfig> Engine<C> {
         let Some(leader) = self.forwarding_target().filter(|_| !change.concerns_zones()) else {
             return self.request_change(now, Requester::Local(request), change, expected);
         };
-        let number = self.forward(now, request, unknown(LogId::ZERO));
+        let number = self.forward(now, request, unknown(LogId::ZERO), true);
         let (process, change) = (self.process, Box::new(change));
         self.send(leader, Body::ChangeRequest { process, number, change, expected });
     }

@@ -234,6 +234,19 @@ async fn replace_with_empty_node(cluster: &Cluster, id: u64) {
 }
 
 #[test]
+fn replicas_that_were_given_different_addresses_do_not_form_one_cluster() {
+    for_seeds(COMMAND, 1, |sim| {
+        sim.run(async {
+            let cluster = stopped(sim, StateKind::Persistent, 2).await;
+            let mut reports = report_all(&cluster, 2).await;
+            let first = import(&cluster, 1, &IMPORTED, &reports).await.unwrap();
+            reports[0].node += "0";
+            assert_ne!(import(&cluster, 2, &IMPORTED, &reports).await.unwrap(), first);
+        });
+    });
+}
+
+#[test]
 fn only_the_first_election_needs_every_replica() {
     for_seeds(COMMAND, 3, |sim| {
         sim.run(async {

@@ -154,6 +154,33 @@ fn builds_for_new_members_take_turns_too() {
 }
 
 #[test]
+fn long_builds_of_large_groups_stop_neither_a_small_group_nor_one_that_the_disk_needs() {
+    let tuning = Tuning { snapshots_max: 2, ..Tuning::default() };
+    with(Config { tuning, ..defaults() }, async |fleet| {
+        let device = fleet.disks[&1].lock().device.clone();
+        device.set_capacity(8192 * MIB);
+        device.add_gauge();
+        fleet.disks[&1].lock().avoids_replay = true;
+        let leaders = groups(fleet, 4, &[1]).await;
+        let begin_long_build = async |group: usize, bytes: u64| {
+            device.set_trap(Arc::new(Mutex::new(Some(StoreCall::Build))));
+            leaders[group - 1].write_many(vec![bytes; 20]).await.unwrap();
+            leaders[group - 1].add_learner(2, 0, None).await.unwrap();
+            fleet.world.let_pass(TIMEOUT).await;
+            device.set_trap(Arc::default());
+            device.hung(group as u64).is_some()
+        };
+        assert_eq!([begin_long_build(1, 4 * MIB).await, begin_long_build(2, 4 * MIB).await], [true, false]);
+        assert!(begin_long_build(3, 1).await, "the small group gets the last turn");
+        for _ in 0..128 {
+            leaders[3].write_many(vec![4 * MIB; 4]).await.unwrap();
+            assert!(device.used_bytes() < 1024 * MIB, "{} MiB", device.used_bytes() / MIB);
+            fleet.world.let_pass(ms(100)).await;
+        }
+    });
+}
+
+#[test]
 fn leaders_share_one_cache_for_a_slow_host() {
     with(defaults(), async |fleet| {
         let leaders = groups(fleet, 8, &[1, 2, 3]).await;
