@@ -23,7 +23,7 @@ fn forwarded_writes_get_their_responses_although_all_messages_overtake_each_othe
             sim.world().let_pass(Duration::from_secs(1)).await;
             let follower = cluster.raft(cluster.leader().await % 3 + 1);
             follower
-                .write_many((0..=100).map(|key| put(key.to_string(), key.to_string())).collect())
+                .write_many((0..=100).map(|key| put(key.to_string(), key.to_string())).collect::<Vec<_>>())
                 .await
                 .unwrap();
             let hold = Duration::from_millis(30);

@@ -338,7 +338,7 @@ fn rejects_hard_state_older_than_log_or_state() {
     assert!(text.contains("the hard state is of term 3, but there is an entry 6(t4)"), "{text}");
     let state = state_machine(at(1, 2), Some(at(1, 2)));
     let text = try_recover(&FakeLog::default(), &state).unwrap_err().to_string();
-    assert!(text.contains("call `import_cluster`") && !text.contains("corrupt"), "{text}");
+    assert!(text.contains("`import_cluster` on one node") && !text.contains("corrupt"), "{text}");
     state.with(|state| state.applied.membership.membership = Membership::of_voters([(1, ())].into()));
     let text = corruption_error(&FakeLog::default(), &state);
     assert!(text.contains("the hard state is of term 0, but there is an entry 2(t1)"), "{text}");
