@@ -188,10 +188,9 @@ async fn next_leader_completes_joint_change() {
     }
     cluster.wait_equal(&[1, 2, 3, 4, 5, 6]).await;
     let old = cluster.leader().await;
-    // The followers' responses are lost, so the leader starts the change but cannot commit it.
-    cluster.running().into_iter().filter(|id| *id != old).for_each(|id| {
-        cluster.network().cut_one_way(id, old);
-    });
+    // The followers respond to heartbeats, but acknowledge no entry. So the leader starts the change, and cannot commit it.
+    let followers = Vec::from_iter(cluster.running().into_iter().filter(|id| *id != old));
+    followers.iter().for_each(|id| cluster.log_faults(*id).stall());
     let raft = cluster.raft(old);
     let change = tokio::spawn(async move {
         raft.change_membership(MembershipChange::SetVoters([4, 5, 6].into()), None).await
@@ -204,6 +203,7 @@ async fn next_leader_completes_joint_change() {
         .await;
     }
     cluster.crash(old).await;
+    followers.iter().for_each(|id| cluster.log_faults(*id).release());
     cluster.elect_instead_of(old).await;
     for id in 4..=6 {
         wait_for_voters(&cluster, id, &[4, 5, 6]).await;
