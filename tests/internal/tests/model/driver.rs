@@ -354,7 +354,11 @@ impl System {
                     self.send(state, id, arrival.from, packet);
                 }
             }
-            Reply::ChangeMembershipFailed(error) => self.check_rejection(state, &error),
+            Reply::MembershipChanged { .. } => state.changing = None,
+            Reply::ChangeMembershipFailed(error) => {
+                state.changing = None;
+                self.check_rejection(state, &error);
+            }
             // The outcomes of other requests are checked in the log.
             _ => {}
         }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openconsensus::engine::{Input, RequestId, ValidConfig};
-use openconsensus::{Config, Membership, Tuning};
+use openconsensus::{Config, Membership, MembershipChange, Tuning};
 use openconsensus_internal_tests::engines::{Priorities, Test};
 use openconsensus_tests::panics;
 
@@ -105,7 +105,27 @@ impl System {
                 && is_voter(node.engine.membership())
                 && memberships.iter().copied().all(is_voter)
         };
-        memberships.iter().all(has_quorum) && survivors.iter().any(wants_leader)
+        let are_majority = |voters: BTreeSet<u64>| {
+            voters.len() / 2 < survivors.iter().filter(|it| voters.contains(&self.engine_id(it.id))).count()
+        };
+        memberships.iter().all(has_quorum)
+            && self.requested_voters(state, survivors).is_none_or(are_majority)
+            && survivors.iter().any(wants_leader)
+    }
+
+    /// The voters of a change that a surviving leader has accepted. It may still begin, because the lost nodes may have responded, and
+    /// so counts like an uncommitted membership.
+    fn requested_voters(&self, state: &State, survivors: &[&Node]) -> Option<BTreeSet<u64>> {
+        let node = survivors
+            .iter()
+            .find(|it| Some(it.id) == state.changing && it.engine.leading_term().is_some())?;
+        let voters = node.engine.membership().voters();
+        match self.change.as_ref()? {
+            MembershipChange::Promote(ids) => Some(voters | ids),
+            MembershipChange::Demote(ids) | MembershipChange::Remove(ids) => Some(voters - ids),
+            MembershipChange::SetVoters(ids) => Some(ids.clone()),
+            _ => None,
+        }
     }
 
     /// The latest committed membership, and the uncommitted ones that are in effect on a survivor.

@@ -106,6 +106,8 @@ pub(crate) struct State {
     pub in_flight: BTreeMap<u64, Arc<Envelope>>,
     pub history: Arc<History>,
     pub left: Budget,
+    /// The node on which a change of the membership awaits its reply. The fingerprint of its engine shows that.
+    pub changing: Option<u64>,
     pub violation: Option<Arc<Violation>>,
     /// This path has ended.
     pub is_over: bool,

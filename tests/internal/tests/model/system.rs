@@ -302,6 +302,7 @@ impl System {
             violation: None,
             is_over: false,
             is_healed: false,
+            changing: None,
             events: 0,
             canonical: 0,
         };
@@ -471,6 +472,7 @@ impl System {
             }
             Action::Change(id) => {
                 state.left.changes -= 1;
+                state.changing = Some(*id);
                 let request = openconsensus::engine::RequestId(3000 + u64::from(state.left.changes));
                 let change = self.change.clone().expect("there is a change in the budget");
                 self.step(state, *id, Input::ChangeMembership { request, change, expected: None });
@@ -486,6 +488,7 @@ impl System {
             }
             Action::Restart { node, parts } => {
                 state.left.crashes -= 1;
+                state.changing.take_if(|id| id == node);
                 self.restart(state, *node, *parts);
             }
             Action::FinishInstall(id) => self.finish_install(state, *id),
