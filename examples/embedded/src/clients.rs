@@ -13,6 +13,8 @@ use openconsensus::{ChangeMembershipError, ClusterId, MembershipChange};
 use crate::handle::{Event, Handle};
 use crate::state::Kv;
 
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
 pub(crate) fn serve(listener: &TcpListener, handle: &Handle) {
     for (stream, handle) in listener.incoming().flatten().map(|stream| (stream, handle.clone())) {
         thread::spawn(move || converse(&stream, &handle));
@@ -83,7 +85,7 @@ fn retry(attempt: impl Fn() -> Outcome<Kv>) -> anyhow::Result<String> {
         if !may_help || deadline < Instant::now() {
             return describe(outcome);
         }
-        thread::sleep(Duration::from_millis(20));
+        thread::sleep(RETRY_PAUSE);
     }
 }
 
