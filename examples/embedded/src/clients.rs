@@ -13,6 +13,7 @@ use openconsensus::{ChangeMembershipError, ClusterId, MembershipChange};
 use crate::handle::{Event, Handle};
 use crate::state::Kv;
 
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) fn serve(listener: &TcpListener, handle: &Handle) {
@@ -68,10 +69,10 @@ fn execute(handle: &Handle, line: &str) -> anyhow::Result<String> {
     }
 }
 
-/// Repeats a request for up to ten seconds, while that is safe and may help.
+/// Repeats a request until [`RETRY_TIMEOUT`], while that is safe and may help.
 fn retry(attempt: impl Fn() -> Outcome<Kv>) -> anyhow::Result<String> {
     use ChangeMembershipError::{AlreadyMember, NoVoters, UnknownNode};
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let outcome = attempt();
         let may_help = match &outcome {
