@@ -254,8 +254,9 @@ settings! {
         #[allowed(100..=86_400_000, TIMEOUT)]
         pub snapshot_install_timeout_ms: u64,
         /// The maximum concurrent snapshot sends, and separately installs and the builds that no caller has asked for, per node or
-        /// [`Host`](crate::Host). Voters go first, and one may exceed a limit that learners alone fill. So may one build that the
-        /// log's disk needs. Snapshots of over 64 MiB leave one turn to smaller ones. Lower it for slow disks.
+        /// [`Host`](crate::Host). Voters go first, and one may exceed a limit that learners alone fill. So may one
+        /// [small snapshot](crate::guide::groups#what-groups-share) beside large ones, and one build that the log's disk needs.
+        /// Lower it for slow disks.
         #[default(8)]
         #[allowed(1..=1000, TRANSFERS)]
         pub snapshots_max: u64,

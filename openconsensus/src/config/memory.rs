@@ -18,7 +18,7 @@ impl Config {
     /// | received messages | twice [`receive_bytes_max`](crate::Tuning::receive_bytes_max), plus one call per peer | `receive` waits |
     /// | acknowledgements awaiting fsync | one per write in flight | |
     /// | snapshot chunks | one per direction | the stream pauses |
-    /// | snapshot resend buffers | 24 MiB per peer, for [`snapshots_max`](crate::Tuning::snapshots_max) and one voter | a transfer that lost more restarts |
+    /// | snapshot resend buffers | 24 MiB per peer, for [`snapshots_max`](crate::Tuning::snapshots_max) and two more | a transfer that lost more restarts |
     /// | encoded entries | as much again as all entries above | |
     ///
     /// A limit that is smaller than one command grows to fit it.
@@ -58,7 +58,7 @@ impl Config {
             .fold(0, u64::saturating_add)
             .saturating_mul(2);
         let snapshots = peers
-            .min(self.tuning.snapshots_max.saturating_add(1))
+            .min(self.tuning.snapshots_max.saturating_add(2))
             .saturating_mul(RESUME_BUFFER_BYTES_MAX as u64);
         admitted.saturating_add(entries).saturating_add(snapshots)
     }

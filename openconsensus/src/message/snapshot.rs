@@ -21,7 +21,8 @@ pub struct SnapshotMeta<C: TypeConfig> {
     pub time: LogTime,
     /// The membership as of `last`, never a later one.
     pub membership: MembershipAt<C>,
-    /// The size of its stream, if known. A [host](crate::guide::groups#what-groups-share) needs it to keep small snapshots from waiting behind large ones.
+    /// The size of its stream, if known. With it, a [host](crate::guide::groups#what-groups-share) can tell small
+    /// snapshots from large ones before it reads them.
     pub size_bytes: Option<u64>,
 }
 

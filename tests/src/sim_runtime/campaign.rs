@@ -254,7 +254,6 @@ impl FeatureCampaign {
         group.until(RECOVERY_MAX, "more responses", || (goal <= workload.returned()).then_some(())).await;
         drop(misbehaving);
         let history = workload.stop().await;
-        group.until(RECOVERY_MAX, "a removed id to return", || (!group.is_returning()).then_some(())).await;
         group.converge().await;
         let comparison = group.compare_replicas().await.expect("the state machine has digests");
         assert!(comparison.is_consistent(), "the cluster has converged, but {comparison}");

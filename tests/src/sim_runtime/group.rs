@@ -191,6 +191,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     pub async fn converge(&self) -> Vec<u64> {
         self.until(RECOVERY_MAX, "every request to complete", || (self.open_requests() == 0).then_some(()))
             .await;
+        // The members are equal between two steps of that, too.
+        self.until(RECOVERY_MAX, "a removed id to return", || (!self.is_returning()).then_some(())).await;
         let deadline = self.world().elapsed() + RECOVERY_MAX;
         let (members, term, last) = loop {
             let found = self.until(RECOVERY_MAX, "all members to be equal", || self.members_if_equal()).await;

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::driver::hosting::host_context::{HostContext, HostState};
 use crate::driver::hosting::log_budget::Usage;
-use crate::driver::hosting::turns::{Demand, Limits};
+use crate::driver::hosting::turns::{Class, Demand, Limits};
 use crate::engine::{CatchUpBytes, Engine};
+use crate::message::LARGE_SNAPSHOT_BYTES;
 use crate::monitoring::health::HealthFault;
 use crate::storage::FreeSpace;
 use crate::sync::lock;
@@ -123,7 +124,7 @@ impl<C: TypeConfig> Shares<C> {
                     held,
                     wanted,
                     is_urgent: 0 < wanted && engine.quorum_needs(now, it.peer),
-                    margin: 0,
+                    class: Class::Ordinary,
                 };
             }
             let latency = it.timed.take_if(|(first, _)| *first <= matched).map(|(_, since)| now - since);
@@ -151,8 +152,13 @@ impl<C: TypeConfig> Shares<C> {
         let (held, wanted) =
             (self.build_deadline(now, engine).is_some().into(), engine.awaits_build_turn().into());
         self.build_limits = Limits { total: engine.config().tuning.snapshots_max, turn: 1 };
-        let demand =
-            Demand { held, wanted, is_urgent: engine.peer_awaits_build(now), margin: engine.build_margin() };
+        // A build that waits for long ones can fill the disk, and stop the node.
+        let class = match (engine.disk_needs_build(), LARGE_SNAPSHOT_BYTES < engine.snapshot_bytes()) {
+            (true, false) => Class::Critical,
+            (false, _) if engine.may_build_for_long() => Class::Long,
+            _ => Class::Ordinary,
+        };
+        let demand = Demand { held, wanted, is_urgent: engine.peer_awaits_build(now), class };
         if 0 < lock(&self.host.builds).update(self.group, demand, self.build_limits, waker) {
             self.build = Some(Some(now));
             engine.grant_build();

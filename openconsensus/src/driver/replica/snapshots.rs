@@ -41,9 +41,10 @@ impl<C: TypeConfig> Replica<C> {
                 let recipient =
                     self.hosted.as_ref().map_or(recipient, |(context, _)| context.recipient(recipient));
                 let is_needed = self.shares.as_mut().map(|it| it.watch_need(round.now, &self.engine, peer));
+                // An unknown size counts as small until the snapshot is open.
                 let size_bytes = if recipient.store.is_witness() { 0 } else { self.engine.snapshot_bytes() };
                 let priority =
-                    Priority { is_needed, ..Priority::of(self.engine.membership(), peer, size_bytes) };
+                    Priority { is_needed, ..Priority::of(self.engine.membership(), peer, Some(size_bytes)) };
                 let source = match self.engine.meta_for_witness().filter(|_| recipient.store.is_witness()) {
                     Some(meta) => Source::Meta(meta),
                     None if self.engine.must_build_for_peer() => Source::Build,

@@ -41,6 +41,11 @@ impl<C: TypeConfig> Throttle<C> {
     }
 }
 
+/// Whether a snapshot is known to be small.
+pub(crate) fn is_small(size_bytes: Option<u64>) -> bool {
+    size_bytes.is_some_and(|bytes| bytes <= LARGE_SNAPSHOT_BYTES)
+}
+
 /// How urgent a transfer is.
 #[derive(Clone, Debug)]
 pub(crate) struct Priority {
@@ -48,24 +53,20 @@ pub(crate) struct Priority {
     pub(crate) is_voter: bool,
     /// On a sending host: whether the group lacks a quorum without the receiver. That may change while the transfer waits.
     pub(crate) is_needed: Option<Arc<AtomicBool>>,
-    /// Whether the snapshot is known to be large.
-    pub(crate) is_large: bool,
+    /// Whether the snapshot counts as small.
+    pub(crate) is_small: bool,
 }
 
 impl Priority {
     #[cfg(test)]
-    pub(crate) const VOTER: Self = Self { is_voter: true, is_needed: None, is_large: false };
+    pub(crate) const VOTER: Self = Self { is_voter: true, is_needed: None, is_small: true };
 
     pub(crate) fn of<C: TypeConfig>(
         membership: &Membership<C>,
         receiver: C::NodeId,
-        size_bytes: u64,
+        size_bytes: Option<u64>,
     ) -> Self {
-        Self {
-            is_voter: membership.is_voter(receiver),
-            is_needed: None,
-            is_large: LARGE_SNAPSHOT_BYTES < size_bytes,
-        }
+        Self { is_voter: membership.is_voter(receiver), is_needed: None, is_small: is_small(size_bytes) }
     }
 
     /// Less goes first.
@@ -79,7 +80,7 @@ impl Priority {
 /// at its limit does not block the waiters after it.
 ///
 /// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung learner, and no transfer
-/// has to be aborted. Large snapshots leave one permit of each limit to the others, which would otherwise wait for minutes.
+/// has to be aborted. Likewise, one small snapshot may exceed a limit that large ones fill for minutes.
 pub(crate) struct Semaphore<C: TypeConfig> {
     queue: Mutex<Queue<C>>,
 }
@@ -95,7 +96,9 @@ struct Active<C: TypeConfig> {
     /// The peer host against whose limit it counts.
     host: Option<C::NodeId>,
     is_voter: bool,
-    is_large: bool,
+    is_small: bool,
+    /// A large snapshot would not have got it.
+    is_only_for_small: bool,
 }
 
 struct Waiter<C: TypeConfig> {
@@ -146,21 +149,24 @@ impl<C: TypeConfig> Semaphore<C> {
 impl<C: TypeConfig> Queue<C> {
     fn next(&mut self) -> Option<(oneshot::Sender<Permit<C>>, Active<C>)> {
         self.waiters.retain(|waiter| !waiter.permit.is_canceled());
-        let admitted = self.waiters.iter().enumerate().filter(|(_, waiter)| self.admits(waiter));
+        let admitted =
+            self.waiters.iter().enumerate().filter(|(_, it)| self.admits(it, it.priority.is_small));
         let permits_of = |host| self.active.iter().filter(|it| it.host == Some(host)).count();
         let (position, _) = admitted.min_by_key(|(_, it)| (it.priority.order(), permits_of(it.host)))?;
-        let Waiter { host, priority, permit, .. } = self.waiters.remove(position)?;
-        let active = Active { host: Some(host), is_voter: priority.is_voter, is_large: priority.is_large };
+        let waiter = self.waiters.remove(position)?;
+        let is_only_for_small = !self.admits(&waiter, false);
+        let Waiter { host, priority: Priority { is_voter, is_small, .. }, permit, .. } = waiter;
+        let active = Active { host: Some(host), is_voter, is_small, is_only_for_small };
         self.active.push(active);
         Some((permit, active))
     }
 
-    fn admits(&self, Waiter { host, priority, tuning, .. }: &Waiter<C>) -> bool {
+    fn admits(&self, Waiter { host, priority, tuning, .. }: &Waiter<C>, is_small: bool) -> bool {
         let has_room = |limit: u64, host: Option<C::NodeId>| {
             let active = || self.active.iter().filter(|it| host.is_none() || it.host == host);
-            let large = active().filter(|it| it.is_large).count() as u64;
-            let fits = (active().count() as u64) < limit && !(priority.is_large && limit.max(2) <= large + 1);
-            fits || priority.is_voter && !active().any(|it| it.is_voter)
+            (active().count() as u64) < limit
+                || priority.is_voter && !active().any(|it| it.is_voter)
+                || is_small && !active().any(|it| it.is_small)
         };
         has_room(tuning.snapshots_max, None) && has_room(tuning.snapshots_per_peer_max, Some(*host))
     }
@@ -194,6 +200,17 @@ impl<C: TypeConfig> Permit<C> {
         }
         drop(self);
         transfer.await
+    }
+
+    /// Records that the snapshot has turned out large. Returns false, and changes nothing, if the permit is only
+    /// for a small one.
+    pub(crate) fn count_as_large(&mut self) -> bool {
+        if self.active.is_only_for_small {
+            return false;
+        }
+        self.update(|active, position| active[position].is_small = false);
+        self.active.is_small = false;
+        true
     }
 
     fn leave_peer(&mut self) {
@@ -308,13 +325,14 @@ mod tests {
     }
 
     #[test]
-    fn large_snapshots_leave_a_permit_of_each_limit_to_small_ones() {
+    fn one_small_snapshot_exceeds_a_limit_that_large_ones_fill() {
         let semaphore = Throttle::default().sending;
-        let large = |host| acquire_as(&semaphore, host, Priority { is_large: true, ..Priority::VOTER });
-        let permits = [7, 7, 8, 9].map(|host| large(host).now_or_never());
-        assert_eq!(permits.each_ref().map(Option::is_some), [true, false, true, false]);
-        let small = [7, 8].map(|host| acquire(&semaphore, host).now_or_never());
-        assert_eq!(small.each_ref().map(Option::is_some), [true, false]);
+        let large = |host| acquire_as(&semaphore, host, Priority { is_small: false, ..Priority::VOTER });
+        let permits = [7, 7, 7, 8, 9].map(|host| large(host).now_or_never());
+        assert_eq!(permits.each_ref().map(Option::is_some), [true, true, false, true, false]);
+        let [first, second] = [7, 8].map(|host| acquire(&semaphore, host).now_or_never());
+        assert!(second.is_none());
+        assert!(!first.unwrap().count_as_large(), "it would exceed the limit for minutes");
     }
 
     /// Also covers a waiter that is cancelled after its permit was granted.

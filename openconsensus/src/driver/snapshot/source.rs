@@ -5,17 +5,21 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use futures::{FutureExt, select_biased};
+use futures::{FutureExt, StreamExt, select_biased, stream};
 
 use crate::driver::shared::event::{Event, OpenFor};
-use crate::driver::shared::throttle::{Permit, Priority};
+use crate::driver::shared::throttle::{Permit, Priority, is_small};
 use crate::driver::shared::{Shared, call_engine};
 use crate::engine::{Input, Reply, RequestId, SnapshotId};
 use crate::message::SnapshotMeta;
+use crate::runtime::snapshot_stream;
 use crate::storage::Snapshot;
 use crate::storage::witness::without_state;
 use crate::sync::clock::reached;
 use crate::types::TypeConfig;
+
+/// How much of a snapshot without a size a host reads, to find out whether it is small.
+const READ_AHEAD_BYTES: u64 = 4 << 20;
 
 /// What a transfer sends.
 pub(crate) enum Source<C: TypeConfig> {
@@ -38,7 +42,7 @@ impl<C: TypeConfig> Source<C> {
         shared: &Shared<C>,
     ) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
         let config = shared.config().clone();
-        let (tuning, turn) = (config.tuning, Turn { id, host, priority, shared });
+        let (tuning, mut turn) = (config.tuning, Turn { id, host, priority, shared });
         let permit = turn.acquire().await;
         if let Self::Meta(meta) = self {
             return Some((permit, Ok(without_state(meta))));
@@ -46,13 +50,41 @@ impl<C: TypeConfig> Source<C> {
         // Before a build, this tells a state machine that hangs from one that builds for long.
         let (permit, current) = turn.wait(permit, config.election_timeout_ms, open_current(shared)).await?;
         if let Self::Current = self {
-            return Some((permit, current));
+            let (is_within_limit, opened) = turn.measure(permit, current).await;
+            if is_within_limit {
+                return Some(opened);
+            }
+            drop(opened);
+            turn.priority.is_small = false;
+            return turn.wait(turn.acquire().await, config.election_timeout_ms, open_current(shared)).await;
         }
         drop(current);
         // One permit covers the build and the transfer, so a host sends each snapshot before it builds more.
         let (permit, ()) = turn.wait(permit, tuning.snapshot_install_timeout_ms, build(shared)).await?;
-        turn.wait(permit, tuning.snapshot_progress_timeout_ms, open_current(shared)).await
+        let (permit, built) =
+            turn.wait(permit, tuning.snapshot_progress_timeout_ms, open_current(shared)).await?;
+        Some(turn.measure(permit, built).await.1)
     }
+}
+
+/// Gives `snapshot` its size, if its stream ends within [`READ_AHEAD_BYTES`] and an election timeout.
+async fn read_ahead<C: TypeConfig>(snapshot: Snapshot<C>, shared: &Shared<C>) -> Snapshot<C> {
+    let (Snapshot { mut meta, data }, mut chunks, mut bytes) = (snapshot, Vec::new(), 0);
+    let deadline = shared.clock.now() + Duration::from_millis(shared.config().election_timeout_ms);
+    let (mut data, mut timeout) = (data.fuse(), pin!(reached(&*shared.clock, deadline).fuse()));
+    while bytes <= READ_AHEAD_BYTES && chunks.last().is_none_or(Result::is_ok) {
+        let chunk = select_biased! {
+            chunk = data.next() => chunk,
+            () = timeout => break,
+        };
+        let Some(chunk) = chunk else {
+            meta.size_bytes = Some(bytes);
+            break;
+        };
+        bytes += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        chunks.push(chunk);
+    }
+    Snapshot { meta, data: snapshot_stream(stream::iter(chunks).chain(data)) }
 }
 
 async fn build<C: TypeConfig>(shared: &Shared<C>) -> Option<()> {
@@ -78,6 +110,24 @@ impl<C: TypeConfig> Turn<'_, C> {
     async fn acquire(&self) -> Permit<C> {
         let tuning = self.shared.config().tuning;
         self.shared.throttle.sending.acquire(self.host, self.priority.clone(), tuning).await
+    }
+
+    /// Finds out whether the snapshot is small, for this permit and the receiver's. Also returns whether the
+    /// limits allow the permit for that size.
+    async fn measure(
+        &self,
+        mut permit: Permit<C>,
+        opened: io::Result<Snapshot<C>>,
+    ) -> (bool, (Permit<C>, io::Result<Snapshot<C>>)) {
+        let is_hosted = self.priority.is_needed.is_some();
+        let opened = match opened {
+            Ok(snapshot) if is_hosted && snapshot.meta.size_bytes.is_none() => {
+                Ok(read_ahead(snapshot, self.shared).await)
+            }
+            opened => opened,
+        };
+        let is_large = is_hosted && opened.as_ref().is_ok_and(|snapshot| !is_small(snapshot.meta.size_bytes));
+        (!is_large || permit.count_as_large(), (permit, opened))
     }
 
     /// Awaits a `call` of the state machine. After `timeout_ms` that may be hung, so other groups get the permit until

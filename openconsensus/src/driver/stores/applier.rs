@@ -484,7 +484,7 @@ where
         let (node, last) = (self.shared.id, meta.last);
         let semaphore = self.shared.throttle.installing.clone();
         let tuning = self.shared.config().tuning;
-        let priority = Priority::of(&meta.membership.membership, node, meta.size_bytes.unwrap_or(0));
+        let priority = Priority::of(&meta.membership.membership, node, meta.size_bytes);
         incoming.set_queued(true);
         let permit = select_biased! {
             _ = (&mut cancel).fuse() => return Ok(false),

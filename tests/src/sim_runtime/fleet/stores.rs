@@ -4,7 +4,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -206,6 +206,8 @@ pub struct Count<W: App> {
     pub hangs_on_open: Arc<AtomicBool>,
     /// How long `current_snapshot` takes, and the clock for that.
     pub open_time: Arc<Mutex<Option<(Duration, AnyRuntime)>>>,
+    /// How many MiB follow the state in the stream of a snapshot.
+    pub padding_mib: Arc<AtomicUsize>,
     pub panics_at_start: bool,
     /// How long `applied_state` takes, and the clock for that.
     pub start_time: Option<(Duration, AnyRuntime)>,
@@ -310,16 +312,20 @@ impl<W: App, C: App<Command = W::Command>> RaftStateMachine<C> for Count<W> {
         if let Some((time, world)) = open_time {
             world.let_pass(time).await;
         }
-        Ok(lock(&self.snapshot).as_ref().map(|state| Snapshot {
-            meta: state.meta(),
-            data: snapshot_stream(stream::iter([Ok(postcard::to_vec(state).unwrap().into())])),
+        let padding = (0..self.padding_mib.load(Ordering::SeqCst)).map(|_| vec![0; 1 << 20]);
+        Ok(lock(&self.snapshot).as_ref().map(|state| {
+            let chunks = std::iter::once(postcard::to_vec(state).unwrap()).chain(padding);
+            Snapshot {
+                meta: state.meta(),
+                data: snapshot_stream(stream::iter(chunks.map(|it| Ok(it.into())))),
+            }
         }))
     }
 
     async fn install_snapshot(&mut self, snapshot: Snapshot<C>) -> io::Result<()> {
         let chunks: Vec<_> = snapshot.data.try_collect().await?;
         self.device.enter(StoreCall::Install).await;
-        let state: State<W> = postcard::from_bytes(&chunks.concat()).unwrap();
+        let state: State<W> = postcard::take_from_bytes(&chunks.concat()).unwrap().0;
         // This fails if the state needs a newer build.
         state.sessions::<C>()?;
         self.install(state);

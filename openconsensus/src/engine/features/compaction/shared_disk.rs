@@ -38,15 +38,16 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots().size_bytes
     }
 
-    /// By how much the next build may exceed the host's limit. A large one leaves a turn to the others, which would otherwise wait for
-    /// minutes. One that the disk needs gets a turn more, because the wait could stop the node.
-    pub(crate) fn build_margin(&self) -> i8 {
-        let is_large = LARGE_SNAPSHOT_BYTES < self.snapshot_bytes();
-        let has_history = 0 < self.log().purged().index || LARGE_SNAPSHOT_BYTES < self.log_bytes();
-        if self.snapshots().last.index < self.compaction.released {
-            (!is_large).into()
-        } else {
-            -i8::from(is_large || self.snapshot_bytes() == 0 && has_history)
+    /// Whether the log that the host wants released needs another snapshot.
+    pub(crate) fn disk_needs_build(&self) -> bool {
+        self.snapshots().last.index < self.compaction.released
+    }
+
+    /// Whether the latest snapshot is large or, if its size is unknown, the log allows a large state.
+    pub(crate) fn may_build_for_long(&self) -> bool {
+        match self.snapshot_bytes() {
+            0 => 0 < self.log().purged().index || LARGE_SNAPSHOT_BYTES < self.log_bytes(),
+            bytes => LARGE_SNAPSHOT_BYTES < bytes,
         }
     }
 

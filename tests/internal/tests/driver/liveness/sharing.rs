@@ -1,6 +1,7 @@
 //! What the groups of a host share is budgeted and judged once: its disk, its builds, its links and its stalls.
 
 use std::assert_matches;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
@@ -134,6 +135,30 @@ fn long_installs_stay_within_the_limit_and_hung_ones_make_way() {
         let installed =
             || (1..=12).filter(|group| fleet.replica(*group, 2).unwrap().count.get() == 1).count();
         fleet.until(ms(10_000), TIMEOUT, "the other installs", &|| installed() == 4).await;
+    });
+}
+
+#[test]
+fn small_snapshot_waits_for_no_large_install_although_the_store_names_no_sizes() {
+    let tuning = Tuning { snapshots_max: 2, ..Tuning::default() };
+    with(Config { tuning, ..defaults() }, async |fleet| {
+        let (leaders, device) = (groups(fleet, 5, &[1]).await, fleet.disks[&2].lock().device.clone());
+        for (group, leader) in (1..).zip(&leaders) {
+            let is_large = group < 5;
+            device.set_trap(Arc::new(Mutex::new(is_large.then_some(StoreCall::Install))));
+            fleet
+                .replica(group, 1)
+                .unwrap()
+                .count
+                .padding_mib
+                .store(5 * usize::from(is_large), Ordering::SeqCst);
+            leader.write(1).await.unwrap();
+            leader.purge_log(leader.snapshot().await.unwrap().last.index).await.unwrap();
+            leader.add_learner(2, 0, None).await.unwrap();
+            fleet.world.let_pass(TIMEOUT).await;
+        }
+        assert_eq!(fleet.replica(5, 2).unwrap().count.get(), 1);
+        assert_eq!((1..=4).filter(|group| device.hung(*group).is_some()).count(), 2);
     });
 }
 
