@@ -228,14 +228,22 @@ settings! {
         /// Limits the [log that slow nodes keep on this disk](crate::guide::sizing#the-held-log), for a node or for all nodes of a
         /// [`Host`](crate::Host) together. [`u64::MAX`] means no limit.
         ///
-        /// A voter retains at most this much for lagging or absent peers, in addition to `log_keep_bytes`. A follower whose apply lags
-        /// by more accepts no entries until it has caught up that far. Up to
-        /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max), that takes a lag of an election timeout too.
+        /// A voter retains at most this much for lagging or absent peers, in addition to `log_keep_bytes`.
         ///
-        /// `None` means a quarter of the sum of the held bytes and the [free space](crate::RaftLogStorage::free_space). If the log does
-        /// not report that, it means four times the larger of [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and
-        /// `log_keep_bytes`. The log for an absent member, and whatever a follower holds for another node, then get at most `log_keep_bytes` of
-        /// that. They are only an optimisation, because the peer could get a snapshot, so a node keeps them only in space that it knows to be spare.
+        /// A follower stops accepting entries while its committed, unapplied entries exceed this limit. So that a
+        /// burst does not stop it, a backlog of up to
+        /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) counts only once it has waited for an
+        /// election timeout.
+        ///
+        /// With `None`, the limit depends on whether the log reports its
+        /// [free space](crate::RaftLogStorage::free_space):
+        ///
+        /// * If it does, the limit is a quarter of the sum of that space and the held bytes.
+        /// * Otherwise it is four times the larger of
+        ///   [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and `log_keep_bytes`. The node then
+        ///   cannot know whether its disk has space to spare. So it uses at most `log_keep_bytes` of the limit for
+        ///   entries that only save a peer a snapshot: those that a leader holds for an absent member, and those
+        ///   that a follower holds for any peer.
         #[default(None)]
         pub log_hold_bytes_max: Option<u64>,
         /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An
