@@ -15,7 +15,8 @@ pub(crate) struct Figure {
     pub(crate) is_cost: bool,
     /// Another metric, whose highest value selects the peer instead.
     pub(crate) mode_metric: Option<&'static str>,
-    /// Its label in the README, which shows a few wins and losses.
+    /// Its label in the README, which shows a few wins and losses. The README inverts the ratio of a cost,
+    /// so the label must say that.
     pub(crate) headline: Option<&'static str>,
     /// Whether other modes of the first contender, named `NAME, MODE`, get rows too.
     pub(crate) shows_modes: bool,
@@ -99,7 +100,7 @@ fn end_to_end() -> Vec<Figure> {
         kv("etcd_loads", "put", 64, "keys_per_s", "puts/s of 4 KiB"),
         kv("etcd_loads", "put", 64, "p99_us", "p99 latency in µs of 4 KiB puts (lower is better)")
             .cost()
-            .headline("p99 latency of 4 KiB puts, 64 clients (lower is better)"),
+            .headline("p99 latency of 4 KiB puts, 64 clients: etcd's divided by ours"),
         kv("etcd_loads", "put", 4, "keys_per_s", "puts/s of 256 KiB"),
         offered("p50_us", "median"),
         offered("p99_us", "p99"),

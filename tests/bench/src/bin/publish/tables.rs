@@ -129,8 +129,8 @@ pub(crate) fn with_range(Spread { median, min, max }: Spread, unit: &str) -> Str
 
 fn headlines(reports: &[Report]) -> Result<String, Failure> {
     let mut text = format!(
-        "Median ratios from interleaved runs on {} cores. **Above 1 is a win for openconsensus, and below 1 a loss.** \
-         In a row marked \"lower is better\", it is the reverse.\n\n\
+        "Median ratios from interleaved runs on {} cores, with the lowest and highest round. \
+         **In every row, above 1 is a win for openconsensus, and below 1 a loss.**\n\n\
          | workload, three replicas | ratio (range) | compared with |\n| --- | --: | --- |\n",
         reports[0].run.machine.cores
     );
@@ -140,6 +140,7 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
             && let Some(peer) = figure.peer
         {
             let ratio = comparison(report, &figure, "")?.ratio;
+            let ratio = if figure.is_cost { inverse(ratio) } else { ratio };
             // The crate of raft-rs is named `raft`.
             let version = report.run.versions.iter().find(|(name, _)| name == peer.trim_end_matches("-rs"));
             let peer = version.map_or(peer.into(), |(_, version)| format!("{peer} {version}"));
@@ -147,6 +148,11 @@ fn headlines(reports: &[Report]) -> Result<String, Failure> {
         }
     }
     Ok(text)
+}
+
+/// The peer's cost divided by ours, so that a win is above 1.
+fn inverse(Spread { median, min, max }: Spread) -> Spread {
+    Spread { median: median.recip(), min: max.recip(), max: min.recip() }
 }
 
 fn machine(run: &Run) -> String {
@@ -236,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_shows_a_cost_as_the_book_does() {
+    fn the_readme_shows_a_higher_cost_as_a_ratio_below_1() {
         let [mut report] = engine(&[("ours", 1.0)]);
         report.benchmark = "etcd_loads".into();
         let rounds =
@@ -246,7 +252,7 @@ mod tests {
             vec![rounds("ours", [2.0, 4.0, 8.0]), rounds("etcd", [1.0; 3])],
         );
         let text = block(&[report], "headlines").unwrap();
-        assert!(text.contains("(lower is better) | 4.00 × (2.00 to 8.00) | etcd |"), "{text}");
+        assert!(text.contains("divided by ours | 0.250 × (0.125 to 0.500) | etcd |"), "{text}");
     }
 
     #[test]
