@@ -230,20 +230,20 @@ settings! {
         ///
         /// A voter retains at most this much for lagging or absent peers, in addition to `log_keep_bytes`.
         ///
-        /// A follower stops accepting entries while its committed, unapplied entries exceed this limit. So that a
-        /// burst does not stop it, a backlog of up to
-        /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) counts only once it has waited for an
-        /// election timeout.
+        /// A follower stops accepting entries while its committed, unapplied entries exceed this limit. So
+        /// that a burst does not stop it, a backlog of up to
+        /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) counts only once it has waited for
+        /// an election timeout.
         ///
         /// With `None`, the limit depends on whether the log reports its
         /// [free space](crate::RaftLogStorage::free_space):
         ///
         /// * If it does, the limit is a quarter of the sum of that space and the held bytes.
         /// * Otherwise it is four times the larger of
-        ///   [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and `log_keep_bytes`. The node then
-        ///   cannot know whether its disk has space to spare. So it uses at most `log_keep_bytes` of the limit for
-        ///   entries that only save a peer a snapshot: those that a leader holds for an absent member, and those
-        ///   that a follower holds for any peer.
+        ///   [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and `log_keep_bytes`. The node
+        ///   then cannot know whether its disk has space to spare. So it uses at most `log_keep_bytes` of the
+        ///   limit for entries that only save a peer a snapshot: those that a leader holds for an absent
+        ///   member, and those that a follower holds for any peer.
         #[default(None)]
         pub log_hold_bytes_max: Option<u64>,
         /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An
