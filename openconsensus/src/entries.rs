@@ -69,16 +69,7 @@ impl<C: TypeConfig> Chunk<C> {
 
     #[inline]
     fn size_bytes(&self) -> u64 {
-        if self.end - self.start == self.batch.entries.len() {
-            return self.batch.bytes;
-        }
-        self.part_size_bytes()
-    }
-
-    /// Out of line, so that the callers of the usual case stay small.
-    #[inline(never)]
-    fn part_size_bytes(&self) -> u64 {
-        self.as_slice().iter().map(Entry::size_bytes).sum()
+        self.batch.bytes_of(self.start..self.end)
     }
 
     /// The part of this chunk whose indexes are in `range`, if any.
@@ -262,9 +253,8 @@ impl<C: TypeConfig> Entries<C> {
                 sum = with_chunk;
                 continue;
             }
-            for entry in chunk.as_slice() {
-                sum = sum.saturating_add(entry.size_bytes());
-                if sum > bytes_max {
+            for (end, entry) in (chunk.start + 1..).zip(chunk.as_slice()) {
+                if bytes_max < sum.saturating_add(chunk.batch.bytes_of(chunk.start..end)) {
                     let first = self.range().start;
                     return self.slice(first..entry.log_id.index.max(first + 1));
                 }
@@ -311,10 +301,12 @@ impl<C: TypeConfig> Entries<C> {
     pub(crate) fn into_commands(self) -> Option<Commands<C>> {
         let Repr::One(chunk) = self.repr else { return None };
         let mut commands = Commands::default();
-        for entry in Arc::into_inner(chunk.batch)?.entries.into_vec() {
-            match entry.payload {
-                Payload::Command(command) => commands.push(command, None),
-                Payload::InSession(in_session) => commands.push(in_session.command, Some(in_session.write)),
+        let mut batch = Arc::into_inner(chunk.batch)?;
+        for (position, Entry { payload, .. }) in batch.entries.take().into_iter().enumerate() {
+            let bytes = batch.bytes_of(position..position + 1) - payload.entry_bytes(|_| 0);
+            match payload {
+                Payload::Command(command) => commands.push_sized(bytes, command, None),
+                Payload::InSession(it) => commands.push_sized(bytes, it.command, Some(it.write)),
                 Payload::Blank | Payload::Membership(_) => return None,
             }
         }
@@ -365,9 +357,9 @@ impl<C: TypeConfig> From<Commands<C>> for Entries<C> {
     fn from(commands: Commands<C>) -> Self {
         let payloads = commands.into_payloads();
         let mut entries = NewEntries::with_capacity(payloads.len());
-        (1..)
-            .zip(payloads)
-            .for_each(|(index, payload)| entries.push(Entry::new(LogId::new(0, index), payload)));
+        for (index, (payload, bytes)) in (1..).zip(payloads) {
+            entries.push_sized(Entry::new(LogId::new(0, index), payload), bytes);
+        }
         entries.into()
     }
 }

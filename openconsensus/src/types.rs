@@ -32,7 +32,6 @@ pub(crate) mod compare;
 
 pub use codec_error::CodecError;
 pub(crate) use collect::inserted;
-pub(crate) use commands::IntoIter;
 pub use commands::{Commands, Condition};
 pub use entry::{Entry, Payload};
 pub use hard_state::HardState;

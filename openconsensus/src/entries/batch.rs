@@ -1,6 +1,6 @@
 //! The shared allocation that `Entries` views point into, and its builder.
 
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 use crate::types::{Entry, Payload, TypeConfig};
 
@@ -11,6 +11,8 @@ pub(super) struct Batch<C: TypeConfig> {
     pub(super) entries: List<C>,
     /// The sum of [`Entry::size_bytes`].
     pub(super) bytes: u64,
+    /// That sum before each entry but the first, so that no view measures a command again.
+    starts: Vec<u64>,
     pub(super) has_membership: bool,
     pub(super) encoded: encoded::Cache,
 }
@@ -40,8 +42,8 @@ impl<C: TypeConfig> List<C> {
         }
     }
 
-    pub(super) fn into_vec(self) -> Vec<Entry<C>> {
-        match self {
+    pub(super) fn take(&mut self) -> Vec<Entry<C>> {
+        match std::mem::replace(self, Self::Many(Vec::new())) {
             Self::One(entry) => entry.into(),
             Self::Many(entries) => entries,
         }
@@ -83,13 +85,29 @@ impl<C: TypeConfig> Deref for List<C> {
 
 impl<C: TypeConfig> Batch<C> {
     pub(super) fn new(entries: Vec<Entry<C>>, encoded: encoded::Cache) -> Self {
-        let mut batch = Self { entries: List::Many(Vec::new()), bytes: 0, has_membership: false, encoded };
+        let starts = Vec::with_capacity(entries.len().saturating_sub(1));
+        let mut batch =
+            Self { entries: List::Many(Vec::new()), bytes: 0, starts, has_membership: false, encoded };
         entries.iter().for_each(|entry| batch.add_to_summary(entry, entry.size_bytes()));
         batch.entries = entries.into();
         batch
     }
 
+    /// The size of the entries at `positions`.
+    #[inline]
+    pub(super) fn bytes_of(&self, positions: Range<usize>) -> u64 {
+        let before = |position: usize| {
+            position.checked_sub(1).map_or(0, |at| self.starts.get(at).copied().unwrap_or(self.bytes))
+        };
+        before(positions.end) - before(positions.start)
+    }
+
+    #[inline]
     fn add_to_summary(&mut self, entry: &Entry<C>, bytes: u64) {
+        // No entry has the size 0.
+        if 0 < self.bytes {
+            self.starts.push(self.bytes);
+        }
         self.bytes += bytes;
         self.has_membership |= matches!(entry.payload, Payload::Membership(_));
     }
@@ -104,6 +122,7 @@ impl<C: TypeConfig> NewEntries<C> {
     pub(crate) fn with_capacity(capacity: usize) -> Self {
         let mut batch = Batch::new(Vec::new(), encoded::Cache::new());
         batch.entries = List::with_capacity(capacity);
+        batch.starts = Vec::with_capacity(capacity.saturating_sub(1));
         Self { batch }
     }
 

@@ -7,9 +7,10 @@ use std::task::Poll;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
+use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::driver::{BatchResponse, EnqueueError, EnqueueMode, Event, Recall, ResponseHandle, write_bytes};
 use crate::error::WriteError;
-use crate::types::{Commands, Condition, Index, IntoIter, LogId, SessionWrite, TypeConfig};
+use crate::types::{Commands, Condition, Index, LogId, SessionWrite, TypeConfig};
 
 use super::Raft;
 
@@ -80,7 +81,7 @@ impl<C: TypeConfig> Raft<C> {
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let bytes = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut handle = self.enqueue_many(vec![command].into(), bytes, EnqueueMode::TryBatch)?;
+        let mut handle = self.enqueue_many(one(command, None, bytes), bytes, EnqueueMode::TryBatch)?;
         poll_fn(|cx| handle.poll(cx)).await
     }
 
@@ -132,11 +133,9 @@ impl<C: TypeConfig> Raft<C> {
                 let queued = self.shared().writes.push_in_term(command, term, bytes);
                 queued.map_err(|error| self.enqueue_error(&error))?
             }
-            Condition::Term(_) | Condition::NothingAfter(_) => self.enqueue_many(
-                Commands::from(vec![command]).only_if(condition),
-                bytes,
-                EnqueueMode::Batch,
-            )?,
+            Condition::Term(_) | Condition::NothingAfter(_) => {
+                self.enqueue_many(one(command, None, bytes).only_if(condition), bytes, EnqueueMode::Batch)?
+            }
         };
         poll_fn(|cx| handle.poll(cx)).await
     }
@@ -168,7 +167,7 @@ impl<C: TypeConfig> Raft<C> {
         }
         let mut responses = Vec::with_capacity(commands.len());
         let mut first = None;
-        let mut commands = commands.into_iter().peekable();
+        let mut commands = commands.into_sized().peekable();
         while commands.peek().is_some() {
             let (part, bytes) = self.next_part(&mut commands);
             let mode = if first.is_some() { EnqueueMode::LaterBatch } else { EnqueueMode::Batch };
@@ -240,9 +239,7 @@ impl<C: TypeConfig> Raft<C> {
     ) -> Result<ResponseHandle<C>, WriteError<C>> {
         let version = C::command_version(&command);
         if 1 < version && self.schema_version_in_use() < version {
-            let mut commands = Commands::default();
-            commands.push(command, write);
-            return self.enqueue_many(commands, bytes, mode);
+            return self.enqueue_many(one(command, write, bytes), bytes, mode);
         }
         self.shared().writes.push(command, write, bytes, mode).map_err(|error| self.enqueue_error(&error))
     }
@@ -280,15 +277,18 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     /// Takes as many commands as fit into one part, but at least one. Also returns the sum of their [`write_bytes`].
-    fn next_part(&self, commands: &mut Peekable<IntoIter<C>>) -> (Commands<C>, u64) {
+    fn next_part(
+        &self,
+        commands: &mut Peekable<impl Iterator<Item = (u64, (C::Command, Option<SessionWrite>))>>,
+    ) -> (Commands<C>, u64) {
         let bytes_max = self.part_bytes_max();
         let mut part = Commands::default();
         let mut bytes = 0;
-        while let Some((command, write)) = commands.next_if(|(command, _)| {
-            part.is_empty() || write_bytes::<C>(command).saturating_add(bytes) <= bytes_max
-        }) {
-            bytes += write_bytes::<C>(&command);
-            part.push(command, write);
+        while let Some((size, (command, write))) = commands
+            .next_if(|(size, _)| part.is_empty() || write_bytes(*size).saturating_add(bytes) <= bytes_max)
+        {
+            bytes += write_bytes(size);
+            part.push_sized(size, command, write);
         }
         (part, bytes)
     }
@@ -301,8 +301,13 @@ impl<C: TypeConfig> Raft<C> {
 
     /// Checks the size and encoding of a command, and returns its [`write_bytes`].
     pub(super) fn admit(&self, command: &mut C::Command) -> Result<u64, WriteError<C>> {
-        self.shared().admission.admit(command, self.shared().command_bytes_max())?;
-        Ok(write_bytes::<C>(command))
+        self.admit_sized(C::command_bytes(command), command)
+    }
+
+    #[inline]
+    fn admit_sized(&self, bytes: u64, command: &mut C::Command) -> Result<u64, WriteError<C>> {
+        self.shared().admission.admit(command, bytes, self.shared().command_bytes_max())?;
+        Ok(write_bytes(bytes))
     }
 
     /// Rejects a session write if the state machine stores no sessions.
@@ -312,8 +317,8 @@ impl<C: TypeConfig> Raft<C> {
 
     async fn admit_all(&self, commands: &mut Commands<C>) -> Result<u64, WriteError<C>> {
         let (mut bytes, mut version) = (0_u64, 1);
-        for command in commands.iter_mut() {
-            bytes = bytes.saturating_add(self.admit(command)?);
+        for (command, size) in commands.iter_mut() {
+            bytes = bytes.saturating_add(self.admit_sized(size, command)?);
             version = C::command_version(command).max(version);
         }
         self.require_version(version).await?;
@@ -326,4 +331,11 @@ impl<C: TypeConfig> Raft<C> {
             EnqueueError::Closed => self.shared().reason().into(),
         }
     }
+}
+
+/// A batch of one command, whose [`write_bytes`] are `bytes`.
+fn one<C: TypeConfig>(command: C::Command, write: Option<SessionWrite>, bytes: u64) -> Commands<C> {
+    let mut commands = Commands::default();
+    commands.push_sized(bytes - WRITE_OVERHEAD_BYTES, command, write);
+    commands
 }

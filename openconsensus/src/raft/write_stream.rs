@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use futures::{FutureExt, Stream};
 
 use crate::config::WRITE_OVERHEAD_BYTES;
-use crate::driver::{EnqueueMode, ResponseHandle, Schemas, write_bytes};
+use crate::driver::{EnqueueMode, ResponseHandle, Schemas};
 use crate::error::WriteError;
 use crate::types::TypeConfig;
 
@@ -64,11 +64,14 @@ struct WriteStream<C: TypeConfig, I> {
     /// The remaining input. `None` once it is exhausted.
     commands: Option<I>,
     /// The next command, while it waits for the schemas of the members.
-    gated: Option<(C::Command, oneshot::Receiver<Schemas<C>>)>,
-    /// The commands whose outcomes have not been yielded, in order, each with its [`write_bytes`].
+    gated: Option<(Admitted<C>, oneshot::Receiver<Schemas<C>>)>,
+    /// The commands whose outcomes have not been yielded, in order, each with the bytes that it counts.
     pending: VecDeque<(Queued<C>, u64)>,
     pending_bytes: u64,
 }
+
+/// A command, and the bytes that it counts.
+type Admitted<C> = (<C as TypeConfig>::Command, u64);
 
 /// The handle of a queued command, or the error that rejected it.
 type Queued<C> = Result<ResponseHandle<C>, WriteError<C>>;
@@ -84,8 +87,7 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
             }
             let Poll::Ready(Some(admitted)) = self.poll_admitted(cx) else { return };
             let (queued, bytes) = match admitted {
-                Ok(command) => {
-                    let bytes = write_bytes::<C>(&command);
+                Ok((command, bytes)) => {
                     (self.raft.enqueue(command, None, bytes, EnqueueMode::Streamed), bytes)
                 }
                 Err(rejection) => (Err(rejection), WRITE_OVERHEAD_BYTES),
@@ -97,7 +99,7 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
     }
 
     /// The next command, or why it is rejected.
-    fn poll_admitted(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<C::Command, WriteError<C>>>> {
+    fn poll_admitted(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Admitted<C>, WriteError<C>>>> {
         let (command, mut schemas) = match self.gated.take() {
             Some(gated) => gated,
             None => {
@@ -105,18 +107,19 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
                     self.commands = None;
                     return Poll::Ready(None);
                 };
-                let admitted = self.raft.admit(&mut command);
-                if admitted.is_err() || !self.raft.is_gated(C::command_version(&command)) {
-                    return Poll::Ready(Some(admitted.map(|_| command)));
+                match self.raft.admit(&mut command) {
+                    Ok(bytes) if self.raft.is_gated(C::command_version(&command)) => {
+                        ((command, bytes), self.raft.query_schemas(None))
+                    }
+                    admitted => return Poll::Ready(Some(admitted.map(|bytes| (command, bytes)))),
                 }
-                (command, self.raft.query_schemas(None))
             }
         };
         let Poll::Ready(known) = schemas.poll_unpin(cx) else {
             self.gated = Some((command, schemas));
             return Poll::Pending;
         };
-        Poll::Ready(Some(self.raft.check_members(C::command_version(&command), known).map(|()| command)))
+        Poll::Ready(Some(self.raft.check_members(C::command_version(&command.0), known).map(|()| command)))
     }
 }
 

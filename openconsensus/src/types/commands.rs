@@ -26,6 +26,8 @@ pub enum Condition {
 pub struct Commands<C: TypeConfig> {
     /// A single command is inline, which saves a write to an idle group an allocation and a cache miss.
     commands: SmallVec<C::Command, 1>,
+    /// The [`command_bytes`](TypeConfig::command_bytes) of each, which may take a pass over the command.
+    sizes: SmallVec<u64, 2>,
     /// The position in `commands` of each command that belongs to a session, in ascending order.
     sessions: Vec<(usize, SessionWrite)>,
     condition: Option<Condition>,
@@ -38,18 +40,23 @@ pub struct Commands<C: TypeConfig> {
 impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
     fn from(commands: Vec<C::Command>) -> Self {
         Self {
+            sizes: commands.iter().map(C::command_bytes).collect(),
             commands: commands.into(),
-            sessions: Vec::new(),
-            condition: None,
-            has_new_version: false,
-            keeps_order: false,
+            ..Self::default()
         }
     }
 }
 
 impl<C: TypeConfig> Default for Commands<C> {
     fn default() -> Self {
-        Vec::new().into()
+        Self {
+            commands: SmallVec::new(),
+            sizes: SmallVec::new(),
+            sessions: Vec::new(),
+            condition: None,
+            has_new_version: false,
+            keeps_order: false,
+        }
     }
 }
 
@@ -66,8 +73,22 @@ impl<C: TypeConfig> Commands<C> {
 
     /// Adds a command, which may belong to a session.
     pub fn push(&mut self, command: C::Command, write: Option<SessionWrite>) {
-        self.sessions.extend(write.map(|write| (self.commands.len(), write)));
+        self.push_sized(C::command_bytes(&command), command, write);
+    }
+
+    /// The same, given its [`command_bytes`](TypeConfig::command_bytes).
+    #[inline]
+    pub(crate) fn push_sized(&mut self, bytes: u64, command: C::Command, write: Option<SessionWrite>) {
+        if let Some(write) = write {
+            self.sessions.push((self.commands.len(), write));
+        }
         self.commands.push(command);
+        self.sizes.push(bytes);
+    }
+
+    /// The [`command_bytes`](TypeConfig::command_bytes) of each command.
+    pub(crate) fn sizes(&self) -> &[u64] {
+        &self.sizes
     }
 
     /// Adds a precondition: the commands are appended together if it holds, and otherwise not at all.
@@ -120,8 +141,9 @@ impl<C: TypeConfig> Commands<C> {
             .map(move |position| sessions.next_if(|(at, _)| *at == position).map(|(_, write)| *write))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, C::Command> {
-        self.commands.iter_mut()
+    /// Each command with its size, which a change must keep.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&mut C::Command, u64)> {
+        self.commands.iter_mut().zip(self.sizes.iter().copied())
     }
 
     /// Moves all commands out of `other`, which keeps its capacity.
@@ -129,10 +151,12 @@ impl<C: TypeConfig> Commands<C> {
         let before = self.commands.len();
         self.sessions.extend(other.sessions.drain(..).map(|(position, write)| (before + position, write)));
         self.commands.append(&mut other.commands);
+        self.sizes.append(&mut other.sizes);
     }
 
     pub(crate) fn reserve(&mut self, count: usize) {
         self.commands.reserve_exact(count);
+        self.sizes.reserve_exact(count);
     }
 
     /// Removes and returns the commands from position `at` on.
@@ -142,6 +166,7 @@ impl<C: TypeConfig> Commands<C> {
             self.sessions.split_off(first).into_iter().map(|(position, write)| (position - at, write));
         Self {
             commands: self.commands.drain(at..).collect(),
+            sizes: self.sizes.drain(at..).collect(),
             sessions: sessions.collect(),
             condition: self.condition,
             has_new_version: self.has_new_version,
@@ -154,11 +179,22 @@ impl<C: TypeConfig> Commands<C> {
         !self.sessions.is_empty()
     }
 
-    /// Converts the commands to log payloads.
-    pub(crate) fn into_payloads(self) -> impl ExactSizeIterator<Item = Payload<C>> {
-        self.into_iter().map(|(command, write)| match write {
-            None => Payload::Command(command),
-            Some(write) => Payload::InSession(Box::new(SessionCommand { write, command })),
+    /// Yields each command after its size.
+    pub(crate) fn into_sized(
+        mut self,
+    ) -> impl ExactSizeIterator<Item = (u64, (C::Command, Option<SessionWrite>))> {
+        std::mem::take(&mut self.sizes).into_iter().zip(self)
+    }
+
+    /// Converts the commands to log payloads, each with the size of its entry.
+    pub(crate) fn into_payloads(self) -> impl ExactSizeIterator<Item = (Payload<C>, u64)> {
+        self.into_sized().map(|(bytes, (command, write))| {
+            let payload = match write {
+                None => Payload::Command(command),
+                Some(write) => Payload::InSession(Box::new(SessionCommand { write, command })),
+            };
+            let bytes = payload.entry_bytes(|_| bytes);
+            (payload, bytes)
         })
     }
 }
@@ -169,10 +205,7 @@ impl<C: TypeConfig> IntoIterator for Commands<C> {
     type IntoIter = IntoIter<C>;
 
     fn into_iter(self) -> IntoIter<C> {
-        IntoIter {
-            commands: self.commands.into_iter().enumerate(),
-            sessions: self.sessions.into_iter().peekable(),
-        }
+        IntoIter { commands: self.commands.into_iter().enumerate(), sessions: self.sessions.into_iter() }
     }
 }
 
@@ -180,15 +213,17 @@ impl<C: TypeConfig> IntoIterator for Commands<C> {
 #[derive(Debug)]
 pub struct IntoIter<C: TypeConfig> {
     commands: std::iter::Enumerate<smallvec::IntoIter<C::Command, 1>>,
-    sessions: std::iter::Peekable<std::vec::IntoIter<(usize, SessionWrite)>>,
+    sessions: std::vec::IntoIter<(usize, SessionWrite)>,
 }
 
 impl<C: TypeConfig> Iterator for IntoIter<C> {
     type Item = (C::Command, Option<SessionWrite>);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let (position, command) = self.commands.next()?;
-        let write = self.sessions.next_if(|(at, _)| *at == position);
+        let is_in_session = self.sessions.as_slice().first().is_some_and(|(at, _)| *at == position);
+        let write = if is_in_session { self.sessions.next() } else { None };
         Some((command, write.map(|(_, write)| write)))
     }
 

@@ -78,6 +78,20 @@ impl<C: TypeConfig> Payload<C> {
         }
     }
 
+    /// The [`Entry::size_bytes`] of its entry, given a function that measures its command.
+    #[inline]
+    pub(crate) fn entry_bytes(&self, command_bytes: impl FnOnce(&C::Command) -> u64) -> u64 {
+        let payload = match self {
+            Self::Blank => 0,
+            Self::Command(command) => command_bytes(command),
+            Self::InSession(in_session) => {
+                size_of::<SessionCommand<C>>() as u64 + command_bytes(&in_session.command)
+            }
+            Self::Membership(membership) => membership.size_bytes(),
+        };
+        Entry::<C>::OVERHEAD_BYTES + payload
+    }
+
     /// The membership, if the payload is one.
     pub fn membership(&self) -> Option<&Membership<C>> {
         match self {
@@ -103,14 +117,6 @@ impl<C: TypeConfig> Entry<C> {
 
     /// The entry's size for byte limits.
     pub fn size_bytes(&self) -> u64 {
-        let payload = match &self.payload {
-            Payload::Blank => 0,
-            Payload::Command(command) => C::command_bytes(command),
-            Payload::InSession(in_session) => {
-                size_of::<SessionCommand<C>>() as u64 + C::command_bytes(&in_session.command)
-            }
-            Payload::Membership(membership) => membership.size_bytes(),
-        };
-        Self::OVERHEAD_BYTES + payload
+        self.payload.entry_bytes(C::command_bytes)
     }
 }

@@ -31,10 +31,15 @@ impl<C: TypeConfig> Admission<C> {
         Self { guards, network_bytes_max, applied_version: AtomicU32::default() }
     }
 
-    /// Checks a command, and replaces it by the value that followers will decode.
-    pub(crate) fn admit(&self, command: &mut C::Command, bytes_max: u64) -> Result<(), WriteError<C>> {
+    /// Checks a command, and replaces it by the value that followers will decode. `estimate` is its
+    /// `command_bytes`.
+    pub(crate) fn admit(
+        &self,
+        command: &mut C::Command,
+        estimate: u64,
+        bytes_max: u64,
+    ) -> Result<(), WriteError<C>> {
         let network_bytes_max = self.network_bytes_max.unwrap_or(u64::MAX);
-        let estimate = C::command_bytes(command);
         check_size(estimate, bytes_max.min(network_bytes_max))?;
         let version = C::command_version(command);
         if C::SCHEMA.newest() < version {

@@ -115,9 +115,10 @@ const PARTS: u64 = 8;
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
 const RESERVE_DIVISOR: u64 = 1024;
 
-/// The bytes that a command counts against the limit.
-pub(crate) fn write_bytes<C: TypeConfig>(command: &C::Command) -> u64 {
-    C::command_bytes(command).saturating_add(WRITE_OVERHEAD_BYTES)
+/// The bytes that a command of this size counts against the limit.
+#[inline]
+pub(crate) fn write_bytes(command_bytes: u64) -> u64 {
+    command_bytes.saturating_add(WRITE_OVERHEAD_BYTES)
 }
 
 impl<C: TypeConfig> WriteQueue<C> {
@@ -202,7 +203,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             && last.commands.may_merge(condition)
             && let Some(handle) = last.responder.join(seq, now.unwrap_or(last.since))
         {
-            last.commands.push(command, write);
+            last.commands.push_sized(bytes - WRITE_OVERHEAD_BYTES, command, write);
             last.bytes += bytes;
             state.queued += Tally::new(mode, Load { commands: 1, bytes });
             state.next_seq += 1;
@@ -213,7 +214,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             return Ok(handle);
         }
         let mut commands = state.spare_buffers.pop().unwrap_or_default().only_if(condition);
-        commands.push(command, write);
+        commands.push_sized(bytes - WRITE_OVERHEAD_BYTES, command, write);
         self.push_chunk(state, commands, bytes, mode, None)
     }
 

@@ -166,20 +166,20 @@ impl<C: TypeConfig> Context<'_, C> {
     }
 
     pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
-        self.append([payload]);
+        let bytes = payload.entry_bytes(C::command_bytes);
+        self.append([(payload, bytes)]);
         self.log.last()
     }
 
     /// Appends entries in batches of at most `append_bytes_max`. A reference to one entry, say from a peer's send
-    /// queue, keeps its whole batch in memory.
-    pub(super) fn append(&mut self, payloads: impl IntoIterator<Item = Payload<C>>) {
+    /// queue, keeps its whole batch in memory. Each payload comes with the size of its entry.
+    pub(super) fn append(&mut self, payloads: impl IntoIterator<Item = (Payload<C>, u64)>) {
         let (term, first, time) = (self.term, self.log.last().index + 1, self.clock.time());
         let payloads = payloads.into_iter();
         let count = payloads.size_hint().0;
         let mut batch = NewEntries::with_capacity(count);
-        for (index, payload) in (first..).zip(payloads) {
+        for (index, (payload, bytes)) in (first..).zip(payloads) {
             let entry = Entry { log_id: LogId { term, index }, time, payload };
-            let bytes = entry.size_bytes();
             if self.config.tuning.append_bytes_max < batch.bytes() + bytes && !batch.is_empty() {
                 let left = count.saturating_sub((index - first) as usize);
                 let full = std::mem::replace(&mut batch, NewEntries::with_capacity(left));

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use openconsensus::{ApplyBatch, Entry};
+use openconsensus::ApplyBatch;
 use openconsensus_store_common::room;
 use openconsensus_store_state::SendConfig;
 use openconsensus_store_state::snapshot::Folder;
@@ -54,7 +54,7 @@ impl Unsynced {
     }
 
     pub(crate) fn add<C: SendConfig>(&mut self, batch: &ApplyBatch<C>) {
-        self.count(batch.entries().len() as u64, batch.entries().iter().map(Entry::size_bytes).sum());
+        self.count(batch.entries().len() as u64, batch.entries().size_bytes());
     }
 
     pub(crate) fn count(&mut self, entries: u64, bytes: u64) {

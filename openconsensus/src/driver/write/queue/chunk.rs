@@ -117,11 +117,11 @@ impl<C: TypeConfig> Chunk<C> {
             return 0;
         }
         let mut load = Load::default();
-        let fits = |command: &&C::Command| {
-            load += Load { commands: 1, bytes: write_bytes::<C>(command) };
+        let fits = |bytes: &&u64| {
+            load += Load { commands: 1, bytes: write_bytes(**bytes) };
             load.fits(room)
         };
-        self.commands.iter().take_while(fits).count()
+        self.commands.sizes().iter().take_while(fits).count()
     }
 
     /// The fewest commands that can be taken.
@@ -132,7 +132,7 @@ impl<C: TypeConfig> Chunk<C> {
     /// Keeps the first `count` commands and returns the others.
     pub(super) fn split_off(&mut self, count: usize) -> Self {
         let commands = self.commands.split_off(count.min(self.commands.len()));
-        let bytes = commands.iter().map(write_bytes::<C>).sum();
+        let bytes = commands.sizes().iter().copied().map(write_bytes).sum();
         self.bytes -= bytes;
         let responder = self.responder.split_off(self.commands.len());
         Self { commands, responder, bytes, since: self.since, mode: self.mode }
