@@ -21,6 +21,7 @@ pub use crate::engine::fingerprint::{Fingerprint, Fingerprinted};
 pub use crate::error::panic_message;
 pub use crate::monitoring::retype::Retype;
 pub use crate::network::fair_queue::FairQueue;
+pub use crate::session::{SessionsCopy, SharedSessions};
 pub use crate::types::MembershipFields;
 
 /// The rules of load control, which the client of a service shares with a node.
@@ -73,6 +74,12 @@ pub fn avoiding_replay<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> 
 pub fn saved_on_drop<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
     sessions.is_saved_on_drop = true;
     avoiding_replay(sessions)
+}
+
+/// Says that the state machine fsyncs every few MiB anyway, so that the node can flush it often, and keep a short log.
+pub fn flushing_cheaply<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
+    sessions.flushes_cheaply = true;
+    sessions
 }
 
 /// Says that the state machine digests values, so that its replicas are compared by default. Every wrapper passes on the sessions.

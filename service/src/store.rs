@@ -187,16 +187,18 @@ pub trait Queryable: Store {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct StoreOptions {
-    /// The size of a WAL segment. `None` for the store's default.
+    /// The size of a WAL segment. `None` for the [default](Self::wal).
     pub segment_bytes: Option<u64>,
     /// The disk space that snapshots must leave free. `None` for the store's default.
     pub free_bytes_min: Option<u64>,
 }
 
 impl StoreOptions {
-    /// `default` with the operator's segment size.
+    /// `default` with the operator's segment size, or else with segments of at most 16 MiB.
     pub fn wal(&self, default: WalOptions) -> WalOptions {
-        WalOptions { segment_bytes: self.segment_bytes.unwrap_or(default.segment_bytes), ..default }
+        // Up to four segments are spare or partly used.
+        let segment_bytes = self.segment_bytes.unwrap_or(default.segment_bytes.min(16 << 20));
+        WalOptions { segment_bytes, ..default }
     }
 }
 

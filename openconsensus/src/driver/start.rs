@@ -229,7 +229,8 @@ fn begin_start_wait<C: TypeConfig>(
     }
 }
 
-/// Passes on that the state machine digests values, or avoids a replay. Its `sessions` may say so through a wrapper that omits a method.
+/// Passes on that the state machine digests values, flushes cheaply or avoids a replay. Its `sessions` may say so
+/// through a wrapper that omits a method.
 fn describe_state<C: TypeConfig>(
     state_machine: &impl RaftStateMachine<C>,
     sessions: Option<&Sessions<C>>,
@@ -237,6 +238,9 @@ fn describe_state<C: TypeConfig>(
     shared: &Shared<C>,
 ) {
     shared.digests_values.store(sessions.is_some_and(|it| it.digests_values), Ordering::Relaxed);
+    if sessions.is_some_and(|sessions| sessions.flushes_cheaply) {
+        engine.flush_often();
+    }
     if state_machine.avoids_replay() || sessions.is_some_and(|sessions| sessions.avoids_replay) {
         engine.start_empty_peers_from_snapshots();
         shared.avoids_replay.store(true, Ordering::Relaxed);
@@ -263,7 +267,7 @@ async fn load_sessions<C: TypeConfig>(
                 .into(),
         ));
     }
-    Ok(sessions)
+    Ok(sessions.map(Sessions::accept_offer))
 }
 
 /// Logs the start. Warns if the stored data shows that the state machine has had `make_durable`, and now leaves it at its default.

@@ -58,7 +58,7 @@ pub struct ServeArgs<P: Service> {
     /// The data directory; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The size of a WAL segment. There are at least two. Default: 64 MiB, or 4 MiB for a state in memory
+    /// The size of a WAL segment. There are at least two. Default: 16 MiB, or 4 MiB for a state in memory
     #[arg(long, value_name = "BYTES")]
     log_segment_bytes: Option<u64>,
     /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed what is

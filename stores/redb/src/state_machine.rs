@@ -16,7 +16,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use openconsensus::unstable::saved_on_drop;
+use openconsensus::unstable::{flushing_cheaply, saved_on_drop};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, EntryCodec, LogState, MaybeSend, RaftStateMachine, Sessions,
     Snapshot, SnapshotMeta, StateDigest,
@@ -170,7 +170,7 @@ impl<C: SendConfig, A: Application<C>> RaftStateMachine<C> for RedbStateMachine<
     }
 
     fn sessions(&mut self) -> impl Future<Output = io::Result<Option<Sessions<C>>>> + MaybeSend {
-        self.thread.handle().call(|state| state.sessions().map(saved_on_drop).map(Some))
+        self.thread.handle().call(|state| state.sessions().map(saved_on_drop).map(flushing_cheaply).map(Some))
     }
 
     fn failed(&mut self) -> BoxFuture<'static, io::Error> {

@@ -33,11 +33,15 @@ pub(in crate::engine) struct Compaction<C: TypeConfig> {
     build_turn: BuildTurn,
     /// What the disk of a single node has room for, besides the held log.
     log_bytes_max: u64,
+    flushes_often: bool,
 }
 
-// Only the built-in driver sets or reads `hold`, `released`, `build_turn` and `log_bytes_max`.
+// Only the built-in driver sets or reads `hold`, `released`, `build_turn`, `log_bytes_max` and `flushes_often`.
 // `needed` only delays a purge, and `next_work` follows from the log.
-fingerprint!(Compaction<C> { value: seed; nothing: hold, needed, next_work, released, build_turn, log_bytes_max });
+fingerprint! { Compaction<C> {
+    value: seed;
+    nothing: hold, needed, next_work, released, build_turn, log_bytes_max, flushes_often
+} }
 
 impl<C: TypeConfig> Compaction<C> {
     pub(in crate::engine) fn new(seed: u64, now: Instant) -> Self {
@@ -49,6 +53,7 @@ impl<C: TypeConfig> Compaction<C> {
             released: 0,
             build_turn: BuildTurn::Always,
             log_bytes_max: u64::MAX,
+            flushes_often: false,
         }
     }
 }

@@ -35,6 +35,8 @@ pub(in crate::engine) struct Snapshots<C: TypeConfig> {
     pub(in crate::engine) building: Option<Box<Building>>,
     /// The time of the longest build or flush that has succeeded.
     longest_build: Duration,
+    /// The time of the latest build that has succeeded.
+    pub(in crate::engine) latest_build: Duration,
     /// The applied index at the start of the latest build, or 0 if that has failed. The thresholds count from
     /// here if the snapshot is of an earlier entry, or a state that rarely flushes would build without pause.
     pub(in crate::engine) requested: Index,
@@ -53,8 +55,9 @@ fingerprint! { Snapshots<C> {
     past: since;
     part: backoff;
     parts: meta, building, installing;
-    // Only the built-in driver sets the first two. `requested` only delays an automatic build, and `longest_build` a fault.
-    nothing: on_demand, starts_empty_peers, requested, longest_build
+    // Only the built-in driver sets the first two. `longest_build` only delays a fault, and the others an
+    // automatic build.
+    nothing: on_demand, starts_empty_peers, longest_build, requested, latest_build
 } }
 
 #[derive(Clone, Debug)]
@@ -80,6 +83,7 @@ impl<C: TypeConfig> Snapshots<C> {
             since: now,
             building: None,
             longest_build: Duration::ZERO,
+            latest_build: Duration::ZERO,
             requested: 0,
             backoff: Backoff::default(),
             installing: None,
@@ -193,6 +197,7 @@ impl<C: TypeConfig> Engine<C> {
         }
         let Some(building) = self.snapshots.building.take_if(|building| building.id == id) else { return };
         self.counters.snapshots_built += 1;
+        self.snapshots.latest_build = now - building.since;
         if meta.last.index <= self.log.dispatched() {
             self.on_stored(now, meta.last, building.is_kept);
         }

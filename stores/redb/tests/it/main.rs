@@ -5,6 +5,7 @@ mod compact;
 mod conformance;
 mod corruption;
 mod disk;
+mod flushes;
 mod free_space;
 mod garbage;
 mod groups;

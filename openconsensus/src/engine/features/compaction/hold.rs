@@ -7,6 +7,7 @@ use crate::engine::{Engine, millis};
 use crate::types::{Index, TypeConfig};
 
 use super::Threshold;
+use super::schedule::PAUSE_FACTOR;
 
 /// The two parts of the held log in bytes, or their limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,8 +51,8 @@ impl<C: TypeConfig> Engine<C> {
     /// Replaces the configured limits of the held log, from the next purge or append on.
     pub(crate) fn limit_held_bytes(&mut self, limits: Held) {
         // A lower limit makes a proportional snapshot due earlier.
-        if self.compaction.hold.limits.replace(limits).map(|it| it.required) != Some(limits.required)
-            && limits.required < self.snapshots().size_bytes
+        if self.compaction.hold.limits.replace(limits) != Some(limits)
+            && limits.required.min(limits.spare / u64::from(PAUSE_FACTOR)) < self.snapshots().size_bytes
         {
             self.compaction.next_work = Threshold::REACHED;
         }

@@ -7,6 +7,14 @@ use crate::engine::timer::{Rng, Timer};
 use crate::engine::{Engine, millis};
 use crate::types::{Index, TypeConfig};
 
+/// Encoding a state can take far longer than appending as many bytes, so that a node under heavy load would build
+/// most of the time. After a build of 2 s, a proportional snapshot therefore waits for this many times 2 s, or for a
+/// log of this many times its size, as far as the disk has spare space.
+pub(super) const PAUSE_FACTOR: u32 = 6;
+
+/// How often a node flushes a state whose flush is cheap. A longer interval would only lengthen its log.
+const CHEAP_FLUSH_BYTES: u64 = 16 << 20;
+
 /// An applied index and a size of the whole log, either of which is enough.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Threshold {
@@ -20,6 +28,11 @@ impl Threshold {
 }
 
 impl<C: TypeConfig> Engine<C> {
+    /// Tells the engine that a flush of its state costs next to nothing.
+    pub(crate) fn flush_often(&mut self) {
+        self.compaction.flushes_often = true;
+    }
+
     /// Whether writes may have given [`compact`](Self::compact) work. It runs after all other inputs anyway.
     #[inline]
     pub(in crate::engine) fn may_compact(&self) -> bool {
@@ -83,7 +96,10 @@ impl<C: TypeConfig> Engine<C> {
             SnapshotPolicy::Proportional | SnapshotPolicy::Fixed => 0,
         };
         let mut next_index = last.saturating_add(trigger(config.snapshot_after_entries));
-        let mut next_bytes = trigger(self.interval_bytes());
+        let is_cheap = self.compaction.flushes_often && snapshots.is_on_demand();
+        let mut next_bytes = trigger(
+            self.interval_bytes().map(|bytes| if is_cheap { bytes.min(CHEAP_FLUSH_BYTES) } else { bytes }),
+        );
         let has_fired = next_index <= applied || next_bytes <= bytes;
         if next_bytes <= bytes {
             next_bytes = bytes_min;
@@ -92,6 +108,12 @@ impl<C: TypeConfig> Engine<C> {
             (next_index, next_bytes) = (Index::MAX, next_bytes.min(bytes_min));
         }
         let by_time = config.tuning.snapshot_after_ms.map(|ms| snapshots.since + millis(trigger(Some(ms))));
+        let pause_end = snapshots.since + PAUSE_FACTOR * snapshots.latest_build;
+        let pauses = next_bytes <= bytes && now < pause_end;
+        if pauses {
+            let spare = self.hold_limits().spare.min(self.compaction.log_bytes_max);
+            next_bytes = bytes_min.saturating_mul(PAUSE_FACTOR.into()).min(spare);
+        }
         let log_bytes = sizes.between(purged, last).saturating_add(next_bytes);
         let is_automatic =
             config.snapshot_after_entries.or(config.snapshot_after_bytes).is_some() || by_time.is_some();
@@ -104,7 +126,7 @@ impl<C: TypeConfig> Engine<C> {
             return Some(now);
         }
         self.compaction.next_work = Threshold { applied: next_index, log_bytes };
-        by_time
+        by_time.into_iter().chain(pauses.then_some(pause_end)).min()
     }
 }
 
@@ -116,9 +138,10 @@ mod tests {
     use crate::testing::U64;
     use crate::{AppliedState, ApplyBatch, ClusterId, SnapshotMeta};
 
-    /// Makes 1,000 writes on a single voter. Returns the number of snapshots, and of writes that leave work once applied.
-    fn run(config: Config) -> (u64, u64) {
-        let (now, request) = (Instant::now(), RequestId(0));
+    /// Makes 1,000 writes on a single voter, one in each millisecond without a build. Returns the number of snapshots,
+    /// and of writes that leave work once applied.
+    fn run(config: Config, state_bytes: Option<u64>, build_time: std::time::Duration) -> (u64, u64) {
+        let (mut now, request) = (Instant::now(), RequestId(0));
         let mut engine = Engine::<U64>::new(config.validate().unwrap(), Recovered::fresh(1), now).unwrap();
         let (mut state, mut builds, mut unsteady) = (AppliedState::default(), 0, 0);
         let initialize = Input::Initialize { request, cluster: ClusterId::new(7), nodes: [(1, ())].into() };
@@ -126,6 +149,10 @@ mod tests {
         for input in
             [Input::EndStartWait { at: now }, initialize, Input::ForceCampaign].into_iter().chain(writes)
         {
+            now += millis(1);
+            if engine.next_deadline().is_some_and(|deadline| deadline <= now) {
+                engine.step(now, Input::Timeout);
+            }
             engine.step(now, input);
             while engine.has_effects() {
                 let mut effects = Effects::default();
@@ -139,12 +166,23 @@ mod tests {
                     unsteady += u64::from(engine.has_effects());
                 }
                 if let [SnapshotEffect::Build { id }] = effects.snapshots[..] {
-                    engine.step(now, Input::SnapshotBuilt { id, meta: SnapshotMeta::of(&state, None) });
+                    now += build_time;
+                    engine
+                        .step(now, Input::SnapshotBuilt { id, meta: SnapshotMeta::of(&state, state_bytes) });
                     builds += 1;
                 }
             }
         }
         (builds, unsteady)
+    }
+
+    #[test]
+    fn slow_builds_are_further_apart_until_the_log_is_several_times_the_state() {
+        let tuning = Tuning { snapshot_jitter_percent: 0, ..Tuning::default() };
+        let config = Config { snapshot_after_entries: Some(10), tuning, ..Config::default() };
+        // After the first build, the state is as large as 50 entries.
+        let builds = |build_ms| run(config.clone(), Some(50 * 56), millis(build_ms)).0;
+        assert_eq!([0, 5, 20, 1000].map(builds), [20, 20, 9, 4]);
     }
 
     #[test]
@@ -163,7 +201,7 @@ mod tests {
                 ..Tuning::default()
             };
             let config = Config { snapshot_after_entries, snapshot_after_bytes, tuning, ..Config::default() };
-            let (builds, unsteady) = run(config);
+            let (builds, unsteady) = run(config, None, millis(0));
             assert!(builds == expected && unsteady < 15, "{builds} of {expected} builds, {unsteady} writes");
         }
     }

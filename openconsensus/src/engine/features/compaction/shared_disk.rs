@@ -1,10 +1,13 @@
 //! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a snapshot may be built.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
 use crate::message::LARGE_SNAPSHOT_BYTES;
 use crate::types::TypeConfig;
+
+/// About the time to build a snapshot of [`LARGE_SNAPSHOT_BYTES`].
+const LONG_BUILD: Duration = Duration::from_secs(1);
 
 /// Whether an automatic build may begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +46,11 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots().last.index < self.compaction.released
     }
 
-    /// Whether the latest snapshot is large or, if its size is unknown, the log allows a large state.
+    /// Whether the latest snapshot is large. Without a size, that goes by the time of its build, or else by
+    /// whether the log allows a large state.
     pub(crate) fn may_build_for_long(&self) -> bool {
         match self.snapshot_bytes() {
+            0 if 0 < self.counters.snapshots_built => LONG_BUILD < self.snapshots().latest_build,
             0 => 0 < self.log().purged().index || LARGE_SNAPSHOT_BYTES < self.log_bytes(),
             bytes => LARGE_SNAPSHOT_BYTES < bytes,
         }

@@ -196,6 +196,8 @@ fn long_builds_of_large_groups_stop_neither_a_small_group_nor_one_that_the_disk_
             device.hung(group as u64).is_some()
         };
         assert_eq!([begin_long_build(1, 4 * MIB).await, begin_long_build(2, 4 * MIB).await], [true, false]);
+        leaders[2].purge_log(leaders[2].snapshot().await.unwrap().last.index).await.unwrap();
+        leaders[2].write(1).await.unwrap();
         assert!(begin_long_build(3, 1).await, "the small group gets the last turn");
         for _ in 0..128 {
             leaders[3].write_many(vec![4 * MIB; 4]).await.unwrap();
