@@ -7,4 +7,4 @@ mod table;
 pub use numbers::{NumberedWrite, SessionNumbers};
 pub(crate) use spare::SpareSessions;
 pub(crate) use table::Decisions;
-pub use table::{SessionRow, Sessions};
+pub use table::{SessionRow, Sessions, SessionsCopy, SharedSessions};

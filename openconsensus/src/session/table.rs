@@ -5,10 +5,11 @@ mod id_map;
 mod large;
 mod recency;
 mod rows;
+mod shared;
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::entries::Entries;
@@ -20,6 +21,8 @@ use blocks::{BLOCK_WRITES, BlockId, Session, Slot, block_of};
 use id_map::IdMap;
 use large::LargeResponses;
 use recency::Recency;
+use shared::Sharing;
+pub use shared::{SessionsCopy, SharedSessions};
 
 /// The session table: recent sessions and the responses that their clients may request again.
 ///
@@ -53,6 +56,10 @@ pub struct Sessions<C: TypeConfig> {
     pub(crate) digests_values: bool,
     /// Not replicated: see [`saved_on_drop`](crate::unstable::saved_on_drop).
     pub(crate) is_saved_on_drop: bool,
+    /// Not replicated: see [`flushing_cheaply`](crate::unstable::flushing_cheaply).
+    pub(crate) flushes_cheaply: bool,
+    /// Not replicated.
+    sharing: Option<Sharing<C>>,
 }
 
 type SessionMap<R> = IdMap<SessionId, Session<R>>;
@@ -82,6 +89,8 @@ pub(crate) struct Decisions<C: TypeConfig> {
     expired_below: Option<Index>,
     /// The schema version in use, if the batch raises it.
     schema_version: Option<u32>,
+    /// The table is [shared](SharedSessions), so the batch has no rows.
+    pub(crate) is_shared: bool,
 }
 
 /// A block whose row a batch stores.
@@ -107,8 +116,8 @@ enum Step {
 #[derive(Debug)]
 struct Changes {
     steps: Vec<Step>,
-    /// Each written block, once.
-    written: Vec<BlockId>,
+    /// Each written block, once. `None` if the batch has no rows.
+    written: Option<Vec<BlockId>>,
     has_evictions: bool,
 }
 
@@ -130,6 +139,8 @@ impl<C: TypeConfig> Default for Sessions<C> {
             avoids_replay: false,
             digests_values: false,
             is_saved_on_drop: false,
+            flushes_cheaply: false,
+            sharing: None,
         }
     }
 }
@@ -161,6 +172,9 @@ impl<C: TypeConfig> Sessions<C> {
     ///
     /// [`WriteError::SessionOver`] if the write may have been applied and its response is not available.
     pub fn recall(&self, write: &SessionWrite) -> Result<Option<C::Response>, WriteError<C>> {
+        if let Some(Sharing::Accepted(shared)) = &self.sharing {
+            return shared.read(|table| table.recall(write));
+        }
         let session = self.sessions.get(&write.session);
         let is_expired = session
             .map_or(write.session.after < self.expired_below, |session| write.number < session.oldest_open);
@@ -173,13 +187,22 @@ impl<C: TypeConfig> Sessions<C> {
 
     /// Decides which commands of `entries` to apply, and reserves a slot for the response to each admitted session
     /// write.
-    pub(crate) fn decide(&mut self, entries: &Entries<C>, version: u32) -> Decisions<C> {
+    pub(crate) fn decide(&mut self, entries: &Entries<C>, version: u32) -> Arc<Decisions<C>> {
+        let Some(Sharing::Accepted(shared)) = &self.sharing else {
+            return Arc::new(self.decide_here(entries, version, false));
+        };
+        self.schema_version = self.schema_version.max(version);
+        shared.decide(entries, version)
+    }
+
+    fn decide_here(&mut self, entries: &Entries<C>, version: u32, is_shared: bool) -> Decisions<C> {
         let schema_version = (self.schema_version < version).then_some(version);
         self.schema_version = self.schema_version.max(version);
         self.batches += 1;
         // A block is removed about as often as one is filled.
         let steps = Vec::with_capacity(entries.len() + entries.len() / BLOCK_WRITES as usize + 1);
-        let mut changes = Changes { steps, written: Vec::with_capacity(entries.len()), has_evictions: false };
+        let written = (!is_shared).then(|| Vec::with_capacity(entries.len()));
+        let mut changes = Changes { steps, written, has_evictions: false };
         let (mut skipped, mut position) = (Vec::new(), 0);
         for entry in entries.iter() {
             let is_applied = match &entry.payload {
@@ -195,9 +218,10 @@ impl<C: TypeConfig> Sessions<C> {
             };
             position += usize::from(is_applied);
         }
-        let (mut stored, mut slots) = (Vec::with_capacity(changes.written.len()), Vec::new());
-        slots.reserve_exact(entries.len());
-        for id in changes.written {
+        let written = changes.written.unwrap_or_default();
+        let (mut stored, mut slots) =
+            (Vec::with_capacity(written.len()), Vec::with_capacity(written.capacity()));
+        for id in written {
             // The same batch may have removed the block.
             if let Some(block) = self.sessions.get(&id.0).and_then(|session| session.block(id.1)) {
                 let (start, last_used, oldest_open) = (slots.len(), block.last_used, block.oldest_open);
@@ -207,7 +231,16 @@ impl<C: TypeConfig> Sessions<C> {
         }
         let expired_below = changes.has_evictions.then_some(self.expired_below);
         let large = Mutex::new(self.large.take());
-        Decisions { skipped, stored, slots, steps: changes.steps, large, expired_below, schema_version }
+        Decisions {
+            skipped,
+            stored,
+            slots,
+            steps: changes.steps,
+            large,
+            expired_below,
+            schema_version,
+            is_shared,
+        }
     }
 
     /// Whether to apply `write`. If so, reserves a slot for its response, which will be at `position` among the batch's
@@ -244,8 +277,10 @@ impl<C: TypeConfig> Sessions<C> {
         let time = at.time.max(session.last_used);
         let on_removal = |block| changes.steps.push(Step::Remove((id, block)));
         let block = session.reserve(time, &write, position, on_removal);
-        if std::mem::replace(&mut block.batch, self.batches) != self.batches {
-            changes.written.push(block_of(&write));
+        if let Some(written) = &mut changes.written
+            && std::mem::replace(&mut block.batch, self.batches) != self.batches
+        {
+            written.push(block_of(&write));
         }
         self.slots = self.slots + session.slots - before;
         if self.slots_max < self.slots {
@@ -286,27 +321,39 @@ impl<C: TypeConfig> Sessions<C> {
         entries: &Entries<C>,
         responses: Vec<C::Response>,
     ) -> Vec<Option<C::Response>> {
+        if let Some(Sharing::Accepted(shared)) = &self.sharing {
+            return shared.read(|table| table.respond(decisions, entries, responses));
+        }
         self.record(decisions, &responses);
-        let mut responses = responses.into_iter();
-        let mut skipped = decisions.skipped.iter().peekable();
-        let commands = entries.iter().filter(|entry| entry.payload.command().is_some());
-        let outcomes = if decisions.skipped.is_empty() {
-            responses.map(Some).collect()
-        } else {
-            commands
-                .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
-                    Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {
-                        Slot::Known(response) => Some(response.clone()),
-                        Slot::Pending(_) | Slot::Unreadable(_) => None,
-                    },
-                    None => responses.next(),
-                })
-                .collect()
-        };
+        let outcomes = self.respond(decisions, entries, responses);
         if let Some(large) = lock(&decisions.large).take() {
             self.discard(large);
         }
         outcomes
+    }
+
+    /// Adds the stored responses to the skipped commands.
+    fn respond(
+        &self,
+        decisions: &Decisions<C>,
+        entries: &Entries<C>,
+        responses: Vec<C::Response>,
+    ) -> Vec<Option<C::Response>> {
+        let mut responses = responses.into_iter();
+        if decisions.skipped.is_empty() {
+            return responses.map(Some).collect();
+        }
+        let mut skipped = decisions.skipped.iter().peekable();
+        let commands = entries.iter().filter(|entry| entry.payload.command().is_some());
+        commands
+            .map(|entry| match skipped.next_if(|(index, _)| *index == entry.log_id.index) {
+                Some((_, write)) => match self.sessions.get(&write.session)?.slot(write.number)? {
+                    Slot::Known(response) => Some(response.clone()),
+                    Slot::Pending(_) | Slot::Unreadable(_) => None,
+                },
+                None => responses.next(),
+            })
+            .collect()
     }
 
     /// Fills the reserved slots with the responses of the applied commands.

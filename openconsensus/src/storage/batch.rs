@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::codec::EntryCodec;
 use crate::entries::Entries;
-use crate::session::{Decisions, SessionRow, Sessions};
+use crate::session::{Decisions, SessionRow, Sessions, SessionsCopy, SharedSessions};
 use crate::types::{LogId, MembershipAt, Payload, Stamp, TypeConfig};
 
 use super::AppliedState;
@@ -62,7 +62,7 @@ impl<C: TypeConfig> ApplyBatch<C> {
         batch.decisions = match (in_session, sessions) {
             (None, None) => None,
             (None, Some(sessions)) if batch.schema_version <= sessions.schema_version() => None,
-            (_, Some(sessions)) => Some(Arc::new(sessions.decide(&batch.entries, batch.schema_version))),
+            (_, Some(sessions)) => Some(sessions.decide(&batch.entries, batch.schema_version)),
             (Some(id), None) => return Err(id),
         };
         batch.commands -= batch.decisions.as_ref().map_or(0, |decisions| decisions.skipped.len());
@@ -172,10 +172,21 @@ impl<C: TypeConfig> ApplyBatch<C> {
     /// None at present. A response that the codec cannot read back, or that exceeds the table's
     /// [byte limit](Sessions), is marked as not stored.
     pub fn session_rows<K: EntryCodec<C>>(&self, responses: &[C::Response]) -> io::Result<Vec<SessionRow>> {
+        if self.shared_decisions().is_some() {
+            return Ok(Vec::new());
+        }
+        self.note_rows_taken();
+        Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
+    }
+
+    fn note_rows_taken(&self) {
         if let Some(are_taken) = &self.are_rows_taken {
             are_taken.store(true, Ordering::Relaxed);
         }
-        Ok(self.decisions.as_ref().map_or_else(Vec::new, |decisions| decisions.rows::<K>(responses)))
+    }
+
+    fn shared_decisions(&self) -> Option<&Arc<Decisions<C>>> {
+        self.decisions.as_ref().filter(|decisions| decisions.is_shared)
     }
 
     pub(crate) fn probe_session_rows(&mut self) -> Arc<AtomicBool> {
@@ -204,6 +215,36 @@ impl<C: TypeConfig> ApplyBatch<C> {
         if before.membership.log_id != membership.log_id {
             before.membership = membership.clone();
         }
+    }
+}
+
+impl<C: TypeConfig> SharedSessions<C> {
+    /// Stores the `responses` to `batch` in the table. Returns false if the state machine must store the batch's
+    /// [rows](ApplyBatch::session_rows) instead. A repeated call changes nothing.
+    pub fn record(&self, batch: &ApplyBatch<C>, responses: &[C::Response]) -> bool {
+        let Some(decisions) = batch.shared_decisions() else { return false };
+        self.complete(decisions, responses);
+        batch.note_rows_taken();
+        true
+    }
+
+    /// A copy of the table. `None` if it is not shared, or the node has passed on a batch that is not
+    /// [recorded](Self::record) yet.
+    pub fn copy(&self) -> Option<SessionsCopy<C>> {
+        self.try_copy().ok().flatten()
+    }
+
+    /// A copy of the table for the state at `applied`, or `None` if the table is not shared.
+    ///
+    /// # Errors
+    ///
+    /// The table is ahead of that state by this batch, which the node is about to pass to `apply`.
+    pub fn copy_at(&self, applied: &AppliedState<C>) -> Result<Option<SessionsCopy<C>>, Box<ApplyBatch<C>>> {
+        self.try_copy().map_err(|(entries, decisions)| {
+            let batch = ApplyBatch::scan(applied, entries).0;
+            let commands = batch.commands - decisions.skipped.len();
+            Box::new(ApplyBatch { commands, decisions: Some(decisions), ..batch })
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
 use openconsensus::Sessions;
@@ -34,13 +35,14 @@ impl<S: State> Default for Contents<S> {
 }
 
 impl<S: State> Contents<S> {
-    /// Fails without writing unless [`read`](Self::read) would return an equal state.
+    /// Fails without writing unless [`read`](Self::read) would return an equal state. `standby` may get that.
     pub(crate) fn write<C: SendConfig>(
         self,
         output: impl Write,
         is_wanted: &dyn Fn() -> bool,
+        standby: Option<Sender<Deep<S>>>,
     ) -> io::Result<()> {
-        let encoded = Encoded::verified::<S, C>(self.state)?;
+        let encoded = Encoded::verified::<S, C>(self.state, standby)?;
         let mut tables = TableWriter::new(output, is_wanted);
         tables.table(SESSIONS, SESSION_KEY, BYTES)?;
         for (key, value) in &self.sessions {

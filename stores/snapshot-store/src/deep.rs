@@ -5,6 +5,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
+use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use openconsensus::MessagePackOptions;
@@ -58,16 +59,18 @@ impl<S: State> Deep<S> {
     }
 
     /// Clones a state that has applied `entries` since its last snapshot. After very many, it first checks that the state is not too deep.
-    pub(crate) fn clone_of(state: &S, entries: u64) -> Result<Self, String> {
+    /// Also returns how long all that took.
+    pub(crate) fn clone_of(state: &S, entries: u64) -> Result<(Self, Duration), String> {
         on_large_stack(|options| {
+            let began = Instant::now();
             if UNCHECKED_ENTRIES_MAX < entries {
                 options.encoded_bytes(state).map_err(|error| format!("it cannot be encoded: {error}"))?;
             }
-            Ok(Self::new(state.clone()))
+            Ok((Self::new(state.clone()), began.elapsed()))
         })
     }
 
-    /// Drops a clone on the calling thread, whose stack is as large as the one that made it.
+    /// Drops a state on the calling thread, whose stack was large enough to clone or encode it.
     pub(crate) fn drop_here(mut self) {
         self.discard = |_| {};
     }

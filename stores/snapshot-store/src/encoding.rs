@@ -2,6 +2,7 @@
 
 use std::any::type_name;
 use std::io;
+use std::sync::mpsc::Sender;
 
 use openconsensus::{CodecError, MessagePackOptions, TypeConfig, UnknownFields};
 use openconsensus_store_state::{catch_panic, misuse, unsupported};
@@ -9,6 +10,7 @@ use openconsensus_store_state::{catch_panic, misuse, unsupported};
 use crate::deep::{Deep, on_large_stack};
 use crate::difference::{differing_field, print_alike};
 use crate::digest::check_comparable;
+use crate::standby::STATE_BYTES_MIN;
 use crate::state::{State, Types};
 
 /// The first value of an encoded state.
@@ -64,17 +66,22 @@ pub(crate) struct Encoded {
 }
 
 impl Encoded {
-    /// Fails unless [`decode`](Self::decode) would return the same state.
-    pub(crate) fn verified<S: State, C: TypeConfig>(state: Deep<S>) -> io::Result<Self> {
+    /// Fails unless [`decode`](Self::decode) would return the same state. `standby` gets that, if it is large.
+    pub(crate) fn verified<S: State, C: TypeConfig>(
+        state: Deep<S>,
+        standby: Option<Sender<Deep<S>>>,
+    ) -> io::Result<Self> {
         let verified = on_large_stack(|options| {
-            let verified = catch_panic(|| {
-                let encoded = Self::write::<S, C>(&state, options)?;
-                encoded.verify::<S, C>(&state, options).map(|()| encoded)
-            });
+            let encoded = catch_panic(|| Self::write::<S, C>(&state, options)).flatten()?;
+            let decoded = catch_panic(|| encoded.verify::<S, C>(&state, options));
             state.drop_here();
-            verified
+            let decoded = decoded.flatten()?;
+            if let Some(standby) = standby.filter(|_| STATE_BYTES_MIN <= encoded.bytes.len() as u64) {
+                drop(standby.send(Deep::new(decoded)));
+            }
+            Ok(encoded)
         });
-        verified.flatten().map_err(|cause| does_not_survive::<S>(&cause))
+        verified.map_err(|cause: String| does_not_survive::<S>(&cause))
     }
 
     /// Decodes bytes whose checksum is valid, so a failure is not corruption. The caller has checked that this program supports the
@@ -128,16 +135,17 @@ impl Encoded {
         self.read::<S, C>(options).map_err(|error| format!("its encoding cannot be decoded: {error}"))
     }
 
-    fn verify<S: State, C: TypeConfig>(&self, state: &S, options: MessagePackOptions) -> Result<(), String> {
+    /// Returns the decoded state.
+    fn verify<S: State, C: TypeConfig>(&self, state: &S, options: MessagePackOptions) -> Result<S, String> {
         let decoded = self.read_back::<S, C>(options)?;
         if decoded == *state {
-            return Ok(());
+            return Ok(decoded);
         }
         // With a NaN, `==` says nothing. A persistent collection may equal itself by its address, but not a second copy.
         let has_nan = PartialEq::ne(&decoded, &decoded) || decoded != self.read_back::<S, C>(options)?;
         // Only `Debug` shows a field that serde skips.
         if has_nan && print_alike(state, &decoded) && MessagePackOptions::serialize_alike(state, &decoded) {
-            return Ok(());
+            return Ok(decoded);
         }
         Err(describe_difference(state, &decoded, "`#[serde(skip)]` or `untagged`"))
     }

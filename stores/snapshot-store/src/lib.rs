@@ -26,6 +26,7 @@ mod machine;
 mod open;
 mod options;
 mod reader;
+mod standby;
 mod state;
 mod store;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use openconsensus::unstable::{avoiding_replay, digesting_values};
+use openconsensus::unstable::{SharedSessions, avoiding_replay, digesting_values};
 use openconsensus::{
     AppliedState, ApplyBatch, BoxFuture, MaybeSend, Owner, RaftStateMachine, Sessions, Snapshot,
     SnapshotMeta, StateDigest,
@@ -20,11 +20,12 @@ use crate::store::Store;
 
 /// The state machine that [`open`](crate::open) returns: a [`State`] in memory, its sessions, and its latest snapshot file.
 ///
-/// One thread applies commands, one reads snapshots for peers, and a temporary one builds each snapshot. So its futures never block, and
-/// run on any executor. Dropping it completes the queued calls and unlocks the directory.
+/// One thread applies commands, one reads snapshots for peers, and temporary ones build snapshots. So its futures never
+/// block, and run on any executor. Dropping it completes the queued calls and unlocks the directory.
 pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
     thread: StateThread<Store<S, C>>,
     reader: StateReader<S>,
+    sessions: SharedSessions<C>,
     digests: Arc<Digests>,
     owner: Owner,
     _watcher: Watcher,
@@ -39,10 +40,10 @@ impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
 
 impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> SnapshotStateMachine<S, C> {
     pub(crate) fn start(dir: &Path, store: Store<S, C>, owner: Owner) -> io::Result<Self> {
-        let reader = store.reader.clone();
+        let (reader, sessions) = (store.reader.clone(), store.shared_sessions.clone());
         let thread = StateThread::spawn("memory", &dir.display().to_string(), store)?;
         let watcher = thread.handle().watch(Store::check_files)?;
-        Ok(Self { thread, reader, digests: Arc::default(), owner, _watcher: watcher })
+        Ok(Self { thread, reader, sessions, digests: Arc::default(), owner, _watcher: watcher })
     }
 
     /// A callback that saves the state and then fails it. A log has no other way to stop an idle node.
@@ -90,6 +91,9 @@ where
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
+        // By the time that the store's thread gets to it, the node may have moved the table on.
+        let table = self.sessions.copy();
+        drop(self.thread.handle().call(move |store| store.prepare_build(table)));
         self.thread.build_snapshot()
     }
 

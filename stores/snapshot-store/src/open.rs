@@ -4,6 +4,7 @@ use std::any::TypeId;
 use std::io;
 use std::path::Path;
 
+use openconsensus::unstable::SharedSessions;
 use openconsensus::{AppliedState, EntryCodec, LogState, MessagePackCodec, Schema};
 use openconsensus_store_common::{About, Identity, OpenError, files};
 use openconsensus_store_state::protocol::SnapshotDir;
@@ -86,8 +87,8 @@ where
     let synced = files::sync_tree(&format_path).and_then(|()| files::sync_path(&format_path));
     synced.map_err(|error| About(&format_path).io(error))?;
     folder.prepare(Some(recovered.number), 1)?;
-    let store =
-        Store::new(recovered, SnapshotDir::new(folder, identity.cluster.clone(), codec, 1), codec, format);
+    let snapshots = SnapshotDir::new(folder, identity.cluster.clone(), codec, 1);
+    let store = Store::new(recovered, snapshots, codec, format, SharedSessions::new::<K>());
     let owner = openconsensus::Owner::new(&identity.cluster, &identity.node).with_codec(K::NAME);
     let state = SnapshotStateMachine::start(dir, store, owner).map_err(|error| About(dir).io(error))?;
     log.on_lost_files(state.stopper());
@@ -177,7 +178,7 @@ fn initial_state<S: State, C: SendConfig>(
 ) -> io::Result<Vec<u8>> {
     let (mut initial, has_snapshot) = (Vec::new(), 0 < recovered.applied.last_applied.index);
     match format.filter(|_| has_snapshot || 0 < log.last.index) {
-        None => Contents::<S>::default().write::<C>(&mut initial, &|| true)?,
+        None => Contents::<S>::default().write::<C>(&mut initial, &|| true, None)?,
         Some(format) if has_snapshot || format.initial.is_empty() => {}
         Some(format) => recovered.contents = Contents::read(&format.initial[..], codec)?,
     }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 /// | trait | use |
 /// | --- | --- |
 /// | `Default` | The state before the first command. The store keeps it, so a change affects only new clusters |
-/// | `Clone` | Captures the state for a snapshot. Writes wait for it; reads and elections do not |
+/// | `Clone` | Captures the state for a snapshot or a comparison. Writes wait for it; reads and elections do not. If it takes over 10 ms, the store keeps a second copy of the state for its snapshots |
 /// | `Serialize`, `Deserialize` | Encode snapshots, in MessagePack |
 /// | `PartialEq`, `Debug` | Verify that a snapshot decodes to the same state, and name the field if not: see [`check_round_trip`](crate::check_round_trip) |
 pub trait State:
@@ -39,7 +39,8 @@ pub trait State:
     /// Applies a committed command. `stamp` has its log id and its replicated timestamp.
     ///
     /// It must be deterministic: no clock, no randomness, and no dependence on the iteration order of a `HashMap`. It runs on the
-    /// store's thread, and again after a crash for each command since the last snapshot, so it must have no other effects.
+    /// store's thread. It runs again on the second copy of a large state, and after a crash for each command since
+    /// the last snapshot, so it must have no other effects.
     ///
     /// Report an invalid command in the response. A panic stops the node, and fails all reads of the partly changed state.
     fn apply(&mut self, command: &Self::Command, stamp: Stamp) -> Self::Response;

@@ -508,9 +508,10 @@ where
                 tracing::info!(name: "raft.snapshot.installed", %node, %last, "installed a snapshot");
                 self.shared.applied_time_ms.store(applied.time.as_millis(), Ordering::Release);
                 self.applied = applied;
-                self.sessions = self.state_machine.sessions().await.map_err(|error| {
+                let sessions = self.state_machine.sessions().await.map_err(|error| {
                     rules::snapshot_failure(last, &error, "reading the sessions of a snapshot")
                 })?;
+                self.sessions = sessions.map(Sessions::accept_offer);
                 self.shared.admission.applied(self.sessions.as_ref().map_or(1, Sessions::schema_version));
                 Ok(true)
             }

@@ -35,6 +35,14 @@ impl<K: Hash + Eq, V> IdMap<K, V> {
         self.0.remove(key)
     }
 
+    /// The items in the order of their keys.
+    pub(super) fn sorted(&self) -> std::collections::BTreeMap<&K, &V>
+    where
+        K: Ord,
+    {
+        self.0.iter().collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -58,8 +66,8 @@ impl<K: Hash + Eq, V: PartialEq> PartialEq for IdMap<K, V> {
     }
 }
 
-impl<K: fmt::Debug + Ord, V: fmt::Debug> fmt::Debug for IdMap<K, V> {
+impl<K: fmt::Debug + Hash + Ord, V: fmt::Debug> fmt::Debug for IdMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().collect::<std::collections::BTreeMap<_, _>>().fmt(f)
+        self.sorted().fmt(f)
     }
 }

@@ -75,11 +75,16 @@ impl LargeResponses {
         self.discarded = Some(discarded);
     }
 
+    /// Enforces the limit on a batch without rows. `measure` returns the size of the response at a position.
+    pub(super) fn limit_without_rows(&mut self, steps: &[Step], mut measure: impl FnMut(usize) -> usize) {
+        self.discarded = Some(self.replay(steps, |_, position| measure(position)));
+    }
+
     /// Returns what to discard. It checks the limit after each write, because batches differ between nodes.
     fn replay(
         &mut self,
         steps: &[Step],
-        size: impl Fn(&SessionWrite, usize) -> usize,
+        mut size: impl FnMut(&SessionWrite, usize) -> usize,
     ) -> BTreeMap<BlockId, LargeBlock> {
         let mut discarded = BTreeMap::<BlockId, LargeBlock>::new();
         for step in steps {

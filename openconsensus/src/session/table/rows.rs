@@ -7,6 +7,7 @@
 //! Format 2 adds the schema version row and the [`NOT_STORED`] length. Rows that need neither are written in format 1, so that a
 //! rollback stays possible.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Once;
 
@@ -85,6 +86,22 @@ impl<C: TypeConfig> Sessions<C> {
             }
         }
         Ok(sessions)
+    }
+
+    /// All rows, between two batches.
+    pub(super) fn rows<K: EntryCodec<C>>(&self) -> BTreeMap<[u8; 24], Bytes> {
+        let first = SessionRow::first_rows(self.expired_below, self.schema_version).into_iter();
+        let first = first.filter(|row| row.key != EXPIRED_BELOW || 0 < self.expired_below);
+        let mut rows = Vec::from_iter(first.filter_map(|row| Some((row.key, Bytes::from(row.value?)))));
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        for (id, session) in self.sessions.sorted() {
+            for &Block { number, last_used, oldest_open, ref slots, .. } in &session.blocks {
+                let block = StoredBlock { id: (*id, number), last_used, oldest_open, slots: 0..slots.len() };
+                encode_block::<C, K>(&block, slots, &[], &mut buffer);
+                rows.push((key(block.id), Bytes::copy_from_slice(&buffer)));
+            }
+        }
+        rows.into_iter().collect()
     }
 
     fn insert(&mut self, id: SessionId, block: Block<C::Response>) {

@@ -5,4 +5,5 @@ mod edits;
 #[expect(dead_code, reason = "shared with main.rs")]
 mod helpers;
 mod kill;
+mod large;
 mod upgrades;

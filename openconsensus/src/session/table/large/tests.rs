@@ -150,6 +150,48 @@ fn limit_depends_on_no_batch_or_restart_and_changes_no_decision() {
     }
 }
 
+#[test]
+fn shared_table_decides_alike_and_gives_the_same_rows() {
+    for seed in 0..40 {
+        let mut rng = Rng::new(seed);
+        let (log, mut node) = (random_log(&mut rng), Node::default());
+        let shared = crate::session::SharedSessions::new::<Padded>();
+        let mut sessions = shared.offer(Sessions::default()).accept_offer();
+        while node.applied.last_applied != log.last().unwrap() {
+            let (before, start) = (node.applied.clone(), node.applied.last_applied.index + 1);
+            let entries = log.slice(start..start + rng.between(1, 40));
+            node.executed.clear();
+            let expected = node.apply::<Padded>(entries.clone());
+
+            let mut batch = ApplyBatch::in_sessions(&before, entries, &mut sessions);
+            let (are_rows_taken, ahead) = (batch.probe_session_rows(), shared.copy_at(&before).unwrap_err());
+            for batch in [&batch, &*ahead] {
+                assert!(batch.commands().map(|(at, _)| at.log_id.index).eq(node.executed.iter().copied()));
+            }
+            let responses: Vec<_> = batch.commands().map(|(_, command)| *command).collect();
+            assert_eq!(batch.session_rows::<Padded>(&responses).unwrap(), []);
+            assert!(shared.copy().is_none() && !are_rows_taken.load(std::sync::atomic::Ordering::Relaxed));
+            assert!(shared.record(&ahead, &responses) && shared.record(&batch, &responses));
+            assert!(shared.copy().unwrap().rows() == node.rows, "seed {seed}");
+
+            // Only a retry may lack a response, which the same batch has discarded.
+            let outcomes = batch.entries().iter().zip(sessions.outcomes(&batch, responses)).zip(expected);
+            for ((entry, outcome), expected) in outcomes {
+                let Payload::InSession(retry) = &entry.payload else { unreachable!() };
+                let is_discarded = !node.executed.contains(&entry.log_id.index)
+                    && outcome.is_none()
+                    && node.sessions.recall(&retry.write).is_err();
+                assert!(outcome == expected || is_discarded, "seed {seed}");
+                assert_eq!(sessions.recall(&retry.write), node.sessions.recall(&retry.write));
+            }
+            if rng.between(0, 4) == 0 {
+                node.restart();
+                sessions = shared.offer(node.sessions.clone()).accept_offer();
+            }
+        }
+    }
+}
+
 /// Writes of all sizes, which are retried, reordered, released and left to expire.
 fn random_log(rng: &mut Rng) -> Entries<U64> {
     let (mut latest, mut ms) = (BTreeMap::<SessionId, u64>::new(), 0);
