@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod callgrind;
 pub mod load;
 #[cfg(test)]
 mod migration;

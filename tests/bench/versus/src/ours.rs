@@ -18,7 +18,7 @@ use openconsensus_bench::Failure;
 use openconsensus_memstore::MemLog;
 
 use crate::load::{Checksum, Client, Cluster, Payload};
-use crate::session_rows::SessionRows;
+use crate::session_rows::{Keeping, SessionRows};
 
 /// Commands are bytes, and the response is the number of earlier commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ pub struct Counter<C: TypeConfig = Types> {
     applied: AppliedState<C>,
     count: Arc<AtomicU64>,
     checksum: Option<Arc<AtomicU64>>,
-    session_rows: Option<SessionRows>,
+    session_rows: Option<SessionRows<C>>,
     snapshot: Option<SnapshotMeta<C>>,
     may_block: bool,
 }
@@ -89,10 +89,13 @@ impl<C: TypeConfig> Counter<C> {
         Self { checksum: Some(sum), ..self }
     }
 
-    /// Sets whether it stores session rows, which it otherwise does not.
+    /// Sets how it keeps sessions, which it otherwise does not.
     #[must_use]
-    pub fn has_sessions(self, has_sessions: bool) -> Self {
-        Self { session_rows: has_sessions.then(SessionRows::default), ..self }
+    pub fn with_sessions(self, keeping: Option<Keeping>) -> Self
+    where
+        MessagePackCodec: EntryCodec<C>,
+    {
+        Self { session_rows: keeping.map(SessionRows::new), ..self }
     }
 
     /// Sets [`apply_may_block`](RaftStateMachine::apply_may_block), which is otherwise false.
@@ -132,6 +135,7 @@ where
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<C>>> {
         let meta = SnapshotMeta::of(&self.applied, None);
+        self.session_rows.iter().for_each(SessionRows::encode);
         self.snapshot = Some(meta.clone());
         Box::pin(ready(Ok(meta)))
     }
@@ -158,7 +162,7 @@ pub struct Nodes<const APPLY_TASKS: bool = false, const OBSERVED: bool = false> 
 }
 
 impl<const APPLY_TASKS: bool, const OBSERVED: bool> Nodes<APPLY_TASKS, OBSERVED> {
-    async fn start_with(heartbeat_interval_ms: u64, has_sessions: bool) -> Result<Self, Failure> {
+    async fn start_with(heartbeat_interval_ms: u64, sessions: Option<Keeping>) -> Result<Self, Failure> {
         let config = Config {
             // Long enough that CPU contention causes no election.
             election_timeout_ms: 2000,
@@ -172,7 +176,7 @@ impl<const APPLY_TASKS: bool, const OBSERVED: bool> Nodes<APPLY_TASKS, OBSERVED>
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
             let network = Direct { id, nodes: known.clone() };
-            let counter = Counter::<Types>::default().may_block(APPLY_TASKS).has_sessions(has_sessions);
+            let counter = Counter::<Types>::default().may_block(APPLY_TASKS).with_sessions(sessions);
             let raft = if OBSERVED {
                 let observed =
                     Observed::new(counter, |change: StateChange<'_, Types>| _ = std::hint::black_box(change));
@@ -195,7 +199,7 @@ impl<const APPLY_TASKS: bool, const OBSERVED: bool> Cluster for Nodes<APPLY_TASK
     type Client = Raft<Types>;
 
     async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
-        Self::start_with(heartbeat_interval_ms, false).await
+        Self::start_with(heartbeat_interval_ms, None).await
     }
 
     fn client(&self) -> Raft<Types> {
@@ -222,14 +226,16 @@ impl Client for Raft<Types> {
     }
 }
 
-/// [`Nodes`] that apply in tasks, and whose clients each write in a session of their own.
-pub struct SessionNodes(Nodes<true>);
+/// [`Nodes`] that apply in tasks, and whose clients each write in a session of their own. With `ROWS`, the state
+/// machines store the rows of each batch.
+pub struct SessionNodes<const ROWS: bool>(Nodes<true>);
 
-impl Cluster for SessionNodes {
+impl<const ROWS: bool> Cluster for SessionNodes<ROWS> {
     type Client = SessionClient;
 
     async fn start(heartbeat_interval_ms: u64) -> Result<Self, Failure> {
-        Nodes::start_with(heartbeat_interval_ms, true).await.map(Self)
+        let keeping = if ROWS { Keeping::Rows } else { Keeping::InMemory };
+        Nodes::start_with(heartbeat_interval_ms, Some(keeping)).await.map(Self)
     }
 
     fn client(&self) -> SessionClient {

@@ -9,7 +9,7 @@ use openconsensus::{
 };
 use openconsensus_memstore::MemLog;
 use openconsensus_versus::load::Payload;
-use openconsensus_versus::session_rows::SessionRows;
+use openconsensus_versus::session_rows::{Keeping, SessionRows};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
@@ -25,18 +25,18 @@ impl TypeConfig for Types {
     }
 }
 
-/// Gives the same response to each command, and stores only the session rows.
-#[derive(Default)]
+/// Gives the same response to each command, and keeps only the sessions.
 pub(crate) struct Echo {
     response: String,
     applied: AppliedState<Types>,
-    session_rows: SessionRows,
+    session_rows: SessionRows<Types>,
     snapshot: Option<SnapshotMeta<Types>>,
 }
 
 impl Echo {
-    pub(crate) fn new(response_bytes: u32) -> Self {
-        Self { response: "r".repeat(response_bytes as usize), ..Self::default() }
+    pub(crate) fn new(response_bytes: u32, keeping: Keeping) -> Self {
+        let (response, session_rows) = ("r".repeat(response_bytes as usize), SessionRows::new(keeping));
+        Self { response, applied: AppliedState::default(), session_rows, snapshot: None }
     }
 }
 
@@ -57,6 +57,7 @@ impl RaftStateMachine<Types> for Echo {
     }
 
     fn build_snapshot(&mut self) -> BoxFuture<'static, io::Result<SnapshotMeta<Types>>> {
+        self.session_rows.encode();
         Box::pin(ready(Ok(self.snapshot.insert(SnapshotMeta::of(&self.applied, None)).clone())))
     }
 
@@ -82,7 +83,7 @@ impl Groups<Types> for EchoGroups {
     }
 
     async fn open(&self, _group: GroupId, _id: u64) -> io::Result<(MemLog<Types>, Echo)> {
-        Ok((MemLog::new(), Echo::default()))
+        Ok((MemLog::new(), Echo::new(0, Keeping::Rows)))
     }
 
     async fn remove(&self, _group: GroupId) -> io::Result<()> {

@@ -6,12 +6,14 @@ use std::time::Duration;
 use openconsensus::TypeConfig;
 use openconsensus_bench::{Failure, Options, Sample, Stopwatch};
 use openconsensus_harness::Child;
+use openconsensus_versus::callgrind;
+use openconsensus_versus::session_rows::Keeping;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::clients::{Call, Clients, Target};
 use crate::networks::Network;
-use crate::{callgrind, map, memory};
+use crate::{map, memory};
 
 /// How long a job may take, beyond its duration.
 const TIMEOUT: Duration = Duration::from_mins(5);
@@ -31,7 +33,7 @@ pub(crate) struct Plan {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Nodes {
-    Group { calls_follower: bool, response_bytes: u32 },
+    Group { calls_follower: bool, response_bytes: u32, keeping: Keeping },
     Groups { count: u64, network: Network, is_watched: bool },
     Map { value_bytes: usize },
 }
@@ -63,8 +65,9 @@ impl Job {
     /// Counts the instructions per operation.
     pub(crate) fn instructions(self) -> Result<f64, Failure> {
         let job = Self { duration: None, ..self };
-        let count = callgrind::count(&std::env::current_exe()?, |command| job.spawn(command).map(drop))?;
-        Ok(count as f64 / self.plan.operations as f64)
+        let counts =
+            callgrind::count(&std::env::current_exe()?, &[], |command| job.spawn(command).map(drop))?;
+        Ok(counts.sum(&["Ir"]) as f64 / self.plan.operations as f64)
     }
 
     /// Runs `command`, which starts this program, and returns its output.
@@ -102,9 +105,9 @@ pub(crate) fn run_job(job: &str) -> Result<(), Failure> {
     let job: Job = serde_json::from_str(job)?;
     let in_virtual_time = || Builder::new_current_thread().enable_all().start_paused(true).build();
     match job.plan.nodes {
-        Nodes::Group { calls_follower, response_bytes } => in_virtual_time()?.block_on(async {
+        Nodes::Group { calls_follower, response_bytes, keeping } => in_virtual_time()?.block_on(async {
             let has_leases = matches!(job.plan.call, Call::LeaseRead);
-            job.measure(memory::group(calls_follower, response_bytes, has_leases).await?).await
+            job.measure(memory::group(calls_follower, response_bytes, keeping, has_leases).await?).await
         }),
         Nodes::Groups { count, network, is_watched } => in_virtual_time()?
             .block_on(async { job.measure(memory::groups(count, network, is_watched).await?).await }),

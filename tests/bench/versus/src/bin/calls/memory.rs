@@ -13,6 +13,7 @@ use openconsensus_harness::free_addresses;
 use openconsensus_memstore::MemLog;
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};
 use openconsensus_versus::load::payload;
+use openconsensus_versus::session_rows::Keeping;
 
 use crate::clients::{Target, Time};
 use crate::echo::{Echo, EchoGroups, Types};
@@ -34,13 +35,14 @@ type Members = BTreeMap<u64, String>;
 pub(crate) async fn group(
     calls_follower: bool,
     response_bytes: u32,
+    keeping: Keeping,
     has_leases: bool,
 ) -> Result<Target<Types>, Failure> {
     let lease_clock_drift_ppm_max = has_leases.then_some(1000);
     let config = Config { election_timeout_ms: 2000, lease_clock_drift_ppm_max, ..Config::default() };
     let (peers, mut nodes) = (Known::default(), Vec::new());
     for id in 1..=3 {
-        let (network, state) = (Direct { id, peers: peers.clone() }, Echo::new(response_bytes));
+        let (network, state) = (Direct { id, peers: peers.clone() }, Echo::new(response_bytes, keeping));
         nodes.push(Raft::start(id, config.clone(), TokioRuntime, network, MemLog::new(), state).await?);
     }
     peers.get_or_init(|| nodes.iter().cloned().map(Peer::Node).collect());

@@ -1,6 +1,7 @@
 //! The rows of the published table.
 
 use openconsensus_bench::Failure;
+use openconsensus_versus::session_rows::Keeping;
 
 use crate::clients::Call;
 use crate::library::{Nodes, Plan};
@@ -30,13 +31,13 @@ impl Row {
     }
 }
 
-const ON_LEADER: Nodes = Nodes::Group { calls_follower: false, response_bytes: 0 };
+const ON_LEADER: Nodes = one_group(false, 0, Keeping::InMemory);
 const WRITE: Plan =
     Plan { nodes: ON_LEADER, call: Call::Write, clients: 64, warm_up: 3200, operations: 12_800 };
 const SESSIONS: Plan = Plan { call: Call::OwnSession, ..WRITE };
-const LARGE_RESPONSES: Plan =
-    Plan { nodes: Nodes::Group { calls_follower: false, response_bytes: 1 << 10 }, ..SESSIONS };
-const FORWARDED: Plan = Plan { nodes: Nodes::Group { calls_follower: true, response_bytes: 0 }, ..WRITE };
+const STORED_ROWS: Plan = Plan { nodes: one_group(false, 0, Keeping::Rows), ..SESSIONS };
+const LARGE_RESPONSES: Plan = Plan { nodes: one_group(false, 1 << 10, Keeping::InMemory), ..SESSIONS };
+const FORWARDED: Plan = Plan { nodes: one_group(true, 0, Keeping::InMemory), ..WRITE };
 
 pub(crate) const ROWS: &[Row] = &[
     group("write", "`write`", WRITE),
@@ -47,7 +48,8 @@ pub(crate) const ROWS: &[Row] = &[
     group("forwarded", "`write` on a follower", FORWARDED),
     group("shared-session", "one shared session", Plan { call: Call::SharedSession, ..WRITE }),
     group("own-session", "a session for each client", SESSIONS),
-    group("large-responses", "the same, with responses of 1 KiB", LARGE_RESPONSES),
+    group("stored-rows", "the same, if the state machine stores rows", STORED_ROWS),
+    group("large-responses", "a session for each client, with responses of 1 KiB", LARGE_RESPONSES),
     group("new-session", "a new session for each write", Plan { call: Call::NewSession, ..WRITE }),
     group("read", "linearizable read", Plan { call: Call::Read, ..WRITE }),
     group("lease-read", "lease read", Plan { call: Call::LeaseRead, ..WRITE }),
@@ -67,8 +69,13 @@ pub(crate) const ROWS: &[Row] = &[
     service("rust-put", "put, Rust client", Client::RustPut),
     service("rust-get", "linearizable get, Rust client", Client::RustGet),
     service("python-put", "put, Python client", Client::PythonPut),
-    service("import", "a line of `import`", Client::Import),
+    service("import", "a line of an `import` of 30,000", Client::Import { lines: 30_000 }),
+    service("import-large", "a line of an `import` of 300,000", Client::Import { lines: 300_000 }),
 ];
+
+const fn one_group(calls_follower: bool, response_bytes: u32, keeping: Keeping) -> Nodes {
+    Nodes::Group { calls_follower, response_bytes, keeping }
+}
 
 const fn group(name: &'static str, call: &'static str, plan: Plan) -> Row {
     Row { name, setup: "one group", call, work: Work::Library(plan) }

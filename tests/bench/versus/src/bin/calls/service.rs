@@ -19,7 +19,6 @@ const VALUE_BYTES: usize = 128;
 const KEYS: u64 = 1000;
 const RUST_TASKS: u64 = 64;
 const PYTHON_THREADS: u64 = 16;
-const IMPORT_LINES: u64 = 100_000;
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +26,7 @@ pub(crate) enum Client {
     RustPut,
     RustGet,
     PythonPut,
-    Import,
+    Import { lines: u64 },
 }
 
 /// A running cluster. Dropping it kills its processes.
@@ -71,7 +70,7 @@ impl Service {
                 self.runtime.block_on(self.rust(client, options.duration()))?
             }
             Client::PythonPut => self.python(options.duration())?,
-            Client::Import => self.import(if options.smoke { KEYS } else { IMPORT_LINES })?,
+            Client::Import { lines } => self.import(if options.smoke { KEYS } else { lines })?,
         };
         let nodes = self.runtime.block_on(idle::wait(&processes))? - before;
         self.nodes.check_running()?;
@@ -124,7 +123,7 @@ impl Service {
     fn import(&self, lines: u64) -> Result<Done, Failure> {
         let path = self.directory.path().join("pairs.tsv");
         let (mut file, value) = (BufWriter::new(File::create(&path)?), "v".repeat(VALUE_BYTES));
-        (0..lines).try_for_each(|number| writeln!(file, "imported-{number:08}\t{value}"))?;
+        (0..lines).try_for_each(|_| writeln!(file, "{:016x}\t{value}", fastrand::u64(..)))?;
         file.flush()?;
         let mut command = Command::new(kv_program()?);
         command.args(["import", "--json", "--endpoints", &self.leader]).arg(path).stdout(Stdio::piped());

@@ -115,8 +115,10 @@ fn main() -> Result<(), Failure> {
             }
         }
         if is_wanted(Contender::Sessions) && work.batch == 1 {
-            let sessions = |_| round::round::<ours::SessionNodes>(topology, work, options);
+            let sessions = |_| round::round::<ours::SessionNodes<false>>(topology, work, options);
             contenders.push(("openconsensus, `Session::write`", Box::new(sessions)));
+            let rows = |_| round::round::<ours::SessionNodes<true>>(topology, work, options);
+            contenders.push(("openconsensus, `Session::write` with stored rows", Box::new(rows)));
         }
         if is_wanted(Contender::Openraft) {
             contenders.push(("openraft", Box::new(theirs)));

@@ -17,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+mod misses;
 mod openraft;
 mod ours;
 mod raft_rs;
@@ -50,6 +51,12 @@ struct Args {
     /// Only these contenders
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Contender>,
+    /// Count instructions and simulated cache misses instead, which needs valgrind
+    #[arg(long)]
+    misses: bool,
+    /// Be the process that is counted
+    #[arg(long, hide = true)]
+    counted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -68,6 +75,21 @@ impl Contender {
             Self::InlineApply => "openconsensus, inline apply",
             Self::RaftRs => "raft-rs",
             Self::Openraft => "openraft",
+        }
+    }
+
+    fn count_misses(self, groups: u64, clients: u64) -> Result<Sample, Failure> {
+        let name = self.to_possible_value().ok_or("a contender has no name")?;
+        let arguments = format!("--counted --only {} --groups {groups} --clients {clients}", name.get_name());
+        misses::count(&Vec::from_iter(arguments.split(' ').map(String::from)), clients)
+    }
+
+    fn run_counted(self, groups: u64, clients: u64) -> Result<(), Failure> {
+        match self {
+            Self::Openconsensus => misses::run::<ours::Ours<true>>(groups, clients),
+            Self::InlineApply => misses::run::<ours::Ours<false>>(groups, clients),
+            Self::RaftRs => misses::run::<raft_rs::RaftRs>(groups, clients),
+            Self::Openraft => Err("openraft is too slow to be counted: pass --only".into()),
         }
     }
 
@@ -103,8 +125,11 @@ trait Hosts: Sized {
 }
 
 fn main() -> Result<(), Failure> {
-    let Args { options, groups, clients, only } = Args::parse();
-    let mut report = Report::new("memory_groups", &options)
+    let Args { options, groups, clients, only, misses, counted } = Args::parse();
+    if let (true, [contender], [groups], [clients]) = (counted, &only[..], &groups[..], &clients[..]) {
+        return contender.run_counted(*groups, *clients);
+    }
+    let mut report = Report::new(if misses { "group_misses" } else { "memory_groups" }, &options)
         .version("raft", &version_of("raft"))
         .version("openraft", &version_of("openraft"));
     for groups in options.cases(&groups) {
@@ -113,9 +138,11 @@ fn main() -> Result<(), Failure> {
             let work = Work { clients, batch: 1, payload_bytes: PAYLOAD_BYTES };
             let duration = options.duration();
             let wanted = Contender::value_variants().iter().filter(|it| only.is_empty() || only.contains(it));
-            let mut contenders: Vec<openconsensus_bench::Contender<'_>> = wanted
-                .map(|it| (it.name(), Box::new(move |_| it.round(groups, work, duration)) as _))
-                .collect();
+            let round = move |it: Contender| {
+                if misses { it.count_misses(groups, clients) } else { it.round(groups, work, duration) }
+            };
+            let mut contenders: Vec<openconsensus_bench::Contender<'_>> =
+                wanted.map(|it| (it.name(), Box::new(move |_| round(*it)) as _)).collect();
             let case =
                 parameters! { groups: groups, payload_bytes: work.payload_bytes, clients: work.clients };
             report.compare(case, &mut contenders)?;

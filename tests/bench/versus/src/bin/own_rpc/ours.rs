@@ -102,7 +102,7 @@ pub(crate) async fn start<C: Types>(
     // By default a state machine may block, so it applies in a task, as that of openraft does.
     let counter = Counter::<C>::adding_to(applied.count.clone())
         .with_checksum(applied.checksum.clone())
-        .has_sessions(mode.has_sessions)
+        .with_sessions(mode.has_sessions.then_some(openconsensus_versus::session_rows::Keeping::Rows))
         .may_block(true);
     let raft = Raft::<C>::start(setup.id, config, TokioRuntime, network.clone(), log, counter).await?;
     network.attach(&raft);
