@@ -16,7 +16,7 @@ async fn node_flushes_after_16_mib() {
     let raft = Raft::start(1, Config::default(), TokioRuntime, network, log, state).await.unwrap();
     raft.skip_start_wait();
     raft.initialize([(1, "first".into())].into()).await.unwrap();
-    let (session, command) = (raft.session(), put("key", &"v".repeat(1 << 20)));
+    let (session, command) = (raft.session(), put("key", "v".repeat(1 << 20)));
     for _ in 0..17 {
         session.write(&command).await.unwrap();
     }
