@@ -1,6 +1,6 @@
 //! The store: a file for the log and one for the snapshot. Both are also kept in memory.
 //!
-//! Each fsync of the log covers one [frame](crate::frame), so a crash can tear only the last. A purge rewrites the file.
+//! Each fsync of the log covers one [frame], so a crash can tear only the last. A purge rewrites the file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
