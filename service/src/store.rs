@@ -196,8 +196,9 @@ pub struct StoreOptions {
 impl StoreOptions {
     /// `default` with the operator's segment size, or else with segments of at most 16 MiB.
     pub fn wal(&self, default: WalOptions) -> WalOptions {
-        // Up to four segments are spare or partly used.
-        let segment_bytes = self.segment_bytes.unwrap_or(default.segment_bytes.min(16 << 20));
+        /// Up to four segments are spare or partly used.
+        const DEFAULT_BYTES_MAX: u64 = 16 << 20;
+        let segment_bytes = self.segment_bytes.unwrap_or(default.segment_bytes.min(DEFAULT_BYTES_MAX));
         WalOptions { segment_bytes, ..default }
     }
 }
