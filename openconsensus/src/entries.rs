@@ -348,18 +348,17 @@ impl<C: TypeConfig> From<Vec<Entry<C>>> for Entries<C> {
         for [previous, next] in entries.array_windows() {
             check_order(previous.log_id, next.log_id);
         }
-        Self { repr: Repr::One(Chunk::whole(Batch::new(entries, encoded::Cache::new()))) }
+        Self { repr: Repr::One(Chunk::whole(Batch::new(entries))) }
     }
 }
 
 impl<C: TypeConfig> From<Commands<C>> for Entries<C> {
     /// Wraps commands that have no log ids yet, as entries of term 0 with indexes from 1.
     fn from(commands: Commands<C>) -> Self {
-        let payloads = commands.into_payloads();
-        let mut entries = NewEntries::with_capacity(payloads.len());
-        for (index, (payload, bytes)) in (1..).zip(payloads) {
-            entries.push_sized(Entry::new(LogId::new(0, index), payload), bytes);
-        }
+        let mut entries = NewEntries::with_capacity(commands.len());
+        commands.for_each_payload(|position, payload, bytes| {
+            entries.push_next(Entry::new(LogId::new(0, 1 + position as u64), payload), bytes);
+        });
         entries.into()
     }
 }

@@ -89,8 +89,9 @@ impl Timers {
         self.deadlines[timer as usize]
     }
 
+    #[inline]
     pub(super) fn is_set(&self, timer: Timer) -> bool {
-        self.deadlines[timer as usize].is_some()
+        self.set & (1 << timer as u16) != 0
     }
 
     /// The timers that are set, in order.

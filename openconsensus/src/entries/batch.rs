@@ -29,16 +29,20 @@ impl<C: TypeConfig> List<C> {
         Self::Many(if capacity <= 1 { Vec::new() } else { Vec::with_capacity(capacity) })
     }
 
+    #[inline(always)]
     fn push(&mut self, entry: Entry<C>) {
         match self {
             Self::Many(entries) if entries.capacity() == 0 => *self = Self::One([entry]),
             Self::Many(entries) => entries.push(entry),
-            Self::One(_) => {
-                let before = std::mem::replace(self, Self::with_capacity(4));
-                if let (Self::One([first]), Self::Many(entries)) = (before, self) {
-                    entries.extend([first, entry]);
-                }
-            }
+            Self::One(_) => self.push_second(entry),
+        }
+    }
+
+    #[inline(never)]
+    fn push_second(&mut self, entry: Entry<C>) {
+        let before = std::mem::replace(self, Self::with_capacity(4));
+        if let (Self::One([first]), Self::Many(entries)) = (before, self) {
+            entries.extend([first, entry]);
         }
     }
 
@@ -75,6 +79,7 @@ impl<C: TypeConfig> From<Vec<Entry<C>>> for List<C> {
 impl<C: TypeConfig> Deref for List<C> {
     type Target = [Entry<C>];
 
+    #[inline]
     fn deref(&self) -> &[Entry<C>] {
         match self {
             Self::One(entry) => entry,
@@ -84,10 +89,15 @@ impl<C: TypeConfig> Deref for List<C> {
 }
 
 impl<C: TypeConfig> Batch<C> {
-    pub(super) fn new(entries: Vec<Entry<C>>, encoded: encoded::Cache) -> Self {
-        let starts = Vec::with_capacity(entries.len().saturating_sub(1));
-        let mut batch =
-            Self { entries: List::Many(Vec::new()), bytes: 0, starts, has_membership: false, encoded };
+    /// A batch whose summary has room for `count` entries.
+    #[inline]
+    fn empty(entries: List<C>, count: usize) -> Self {
+        let starts = if count <= 1 { Vec::new() } else { Vec::with_capacity(count - 1) };
+        Self { entries, bytes: 0, starts, has_membership: false, encoded: encoded::Cache::new() }
+    }
+
+    pub(super) fn new(entries: Vec<Entry<C>>) -> Self {
+        let mut batch = Self::empty(List::Many(Vec::new()), entries.len());
         entries.iter().for_each(|entry| batch.add_to_summary(entry, entry.size_bytes()));
         batch.entries = entries.into();
         batch
@@ -119,11 +129,9 @@ pub(crate) struct NewEntries<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> NewEntries<C> {
+    #[inline]
     pub(crate) fn with_capacity(capacity: usize) -> Self {
-        let mut batch = Batch::new(Vec::new(), encoded::Cache::new());
-        batch.entries = List::with_capacity(capacity);
-        batch.starts = Vec::with_capacity(capacity.saturating_sub(1));
-        Self { batch }
+        Self { batch: Batch::empty(List::with_capacity(capacity), capacity) }
     }
 
     /// The sum of [`Entry::size_bytes`].
@@ -137,15 +145,17 @@ impl<C: TypeConfig> NewEntries<C> {
 
     /// Adds an entry, which must follow the last one.
     pub(crate) fn push(&mut self, entry: Entry<C>) {
-        let bytes = entry.size_bytes();
-        self.push_sized(entry, bytes);
-    }
-
-    /// The same, given its [`Entry::size_bytes`], which may take a pass over the command.
-    pub(crate) fn push_sized(&mut self, entry: Entry<C>, bytes: u64) {
         if let Some(last) = self.batch.entries.last() {
             check_order(last.log_id, entry.log_id);
         }
+        let bytes = entry.size_bytes();
+        self.push_next(entry, bytes);
+    }
+
+    /// The same for a caller that numbers the entries itself, and knows their [`Entry::size_bytes`].
+    #[inline(always)]
+    pub(crate) fn push_next(&mut self, entry: Entry<C>, bytes: u64) {
+        debug_assert!(self.batch.entries.last().is_none_or(|it| it.log_id.index + 1 == entry.log_id.index));
         self.batch.add_to_summary(&entry, bytes);
         self.batch.entries.push(entry);
     }

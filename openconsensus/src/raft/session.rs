@@ -87,9 +87,9 @@ impl<C: TypeConfig> Raft<C> {
         mut command: C::Command,
     ) -> Result<C::Response, WriteError<C>> {
         self.check_sessions(true)?;
-        let bytes = self.admit(&mut command)?;
+        let size = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut handle = self.enqueue(command, Some(write), bytes, EnqueueMode::Single)?;
+        let mut handle = self.enqueue(command, Some(write), size, EnqueueMode::Single)?;
         poll_fn(|cx| handle.poll(cx)).await
     }
 }

@@ -7,7 +7,6 @@ use std::task::Poll;
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-use crate::config::WRITE_OVERHEAD_BYTES;
 use crate::driver::{BatchResponse, EnqueueError, EnqueueMode, Event, Recall, ResponseHandle, write_bytes};
 use crate::error::WriteError;
 use crate::types::{Commands, Condition, Index, LogId, SessionWrite, TypeConfig};
@@ -35,9 +34,9 @@ impl<C: TypeConfig> Raft<C> {
     /// Only after [`WriteError::Unknown`] can the command have been applied, now or later.
     #[doc(alias = "propose")]
     pub async fn write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
-        let bytes = self.admit(&mut command)?;
+        let size = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut handle = self.enqueue(command, None, bytes, EnqueueMode::Single)?;
+        let mut handle = self.enqueue(command, None, size, EnqueueMode::Single)?;
         poll_fn(|cx| handle.poll(cx)).await
     }
 
@@ -79,9 +78,10 @@ impl<C: TypeConfig> Raft<C> {
     /// appended. Only at the start of a burst may the call wait, for up to half a second, in case the queue drains.
     /// Like any write, it takes part in [group commit](crate::guide::writes#group-commit).
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
-        let bytes = self.admit(&mut command)?;
+        let size = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
-        let mut handle = self.enqueue_many(one(command, None, bytes), bytes, EnqueueMode::TryBatch)?;
+        let mut handle =
+            self.enqueue_many(one(command, None, size), write_bytes(size), EnqueueMode::TryBatch)?;
         poll_fn(|cx| handle.poll(cx)).await
     }
 
@@ -126,15 +126,16 @@ impl<C: TypeConfig> Raft<C> {
         condition: Condition,
         mut command: C::Command,
     ) -> Result<C::Response, WriteError<C>> {
-        let (bytes, version) = (self.admit(&mut command)?, C::command_version(&command));
+        let (size, version) = (self.admit(&mut command)?, C::command_version(&command));
         self.require_version(version).await?;
         let mut handle = match condition {
             Condition::Term(term) if version <= self.schema_version_in_use() => {
-                let queued = self.shared().writes.push_in_term(command, term, bytes);
+                let queued = self.shared().writes.push_in_term(command, term, size);
                 queued.map_err(|error| self.enqueue_error(&error))?
             }
             Condition::Term(_) | Condition::NothingAfter(_) => {
-                self.enqueue_many(one(command, None, bytes).only_if(condition), bytes, EnqueueMode::Batch)?
+                let command = one(command, None, size).only_if(condition);
+                self.enqueue_many(command, write_bytes(size), EnqueueMode::Batch)?
             }
         };
         poll_fn(|cx| handle.poll(cx)).await
@@ -228,20 +229,20 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Queues one admitted command.
+    /// Queues one admitted command of this `size`.
     #[inline]
     pub(super) fn enqueue(
         &self,
         command: C::Command,
         write: Option<SessionWrite>,
-        bytes: u64,
+        size: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, WriteError<C>> {
         let version = C::command_version(&command);
         if 1 < version && self.schema_version_in_use() < version {
-            return self.enqueue_many(one(command, write, bytes), bytes, mode);
+            return self.enqueue_many(one(command, write, size), write_bytes(size), mode);
         }
-        self.shared().writes.push(command, write, bytes, mode).map_err(|error| self.enqueue_error(&error))
+        self.shared().writes.push(command, write, size, mode).map_err(|error| self.enqueue_error(&error))
     }
 
     fn enqueue_many(
@@ -299,15 +300,11 @@ impl<C: TypeConfig> Raft<C> {
         config.tuning.append_bytes_max.min(config.uncommitted_bytes_max)
     }
 
-    /// Checks the size and encoding of a command, and returns its [`write_bytes`].
+    /// Checks the size and encoding of a command, and returns its `command_bytes`.
     pub(super) fn admit(&self, command: &mut C::Command) -> Result<u64, WriteError<C>> {
-        self.admit_sized(C::command_bytes(command), command)
-    }
-
-    #[inline]
-    fn admit_sized(&self, bytes: u64, command: &mut C::Command) -> Result<u64, WriteError<C>> {
-        self.shared().admission.admit(command, bytes, self.shared().command_bytes_max())?;
-        Ok(write_bytes(bytes))
+        let size = C::command_bytes(command);
+        self.shared().admission.admit(command, size, self.shared().command_bytes_max())?;
+        Ok(size)
     }
 
     /// Rejects a session write if the state machine stores no sessions.
@@ -318,7 +315,8 @@ impl<C: TypeConfig> Raft<C> {
     async fn admit_all(&self, commands: &mut Commands<C>) -> Result<u64, WriteError<C>> {
         let (mut bytes, mut version) = (0_u64, 1);
         for (command, size) in commands.iter_mut() {
-            bytes = bytes.saturating_add(self.admit_sized(size, command)?);
+            self.shared().admission.admit(command, size, self.shared().command_bytes_max())?;
+            bytes = bytes.saturating_add(write_bytes(size));
             version = C::command_version(command).max(version);
         }
         self.require_version(version).await?;
@@ -333,9 +331,9 @@ impl<C: TypeConfig> Raft<C> {
     }
 }
 
-/// A batch of one command, whose [`write_bytes`] are `bytes`.
-fn one<C: TypeConfig>(command: C::Command, write: Option<SessionWrite>, bytes: u64) -> Commands<C> {
+/// A batch of one command of this `size`.
+fn one<C: TypeConfig>(command: C::Command, write: Option<SessionWrite>, size: u64) -> Commands<C> {
     let mut commands = Commands::default();
-    commands.push_sized(bytes - WRITE_OVERHEAD_BYTES, command, write);
+    commands.push_sized(size, command, write);
     commands
 }

@@ -7,8 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures::channel::oneshot;
 use futures::{FutureExt, Stream};
 
-use crate::config::WRITE_OVERHEAD_BYTES;
-use crate::driver::{EnqueueMode, ResponseHandle, Schemas};
+use crate::driver::{EnqueueMode, ResponseHandle, Schemas, write_bytes};
 use crate::error::WriteError;
 use crate::types::TypeConfig;
 
@@ -70,7 +69,7 @@ struct WriteStream<C: TypeConfig, I> {
     pending_bytes: u64,
 }
 
-/// A command, and the bytes that it counts.
+/// A command and its size.
 type Admitted<C> = (<C as TypeConfig>::Command, u64);
 
 /// The handle of a queued command, or the error that rejected it.
@@ -87,10 +86,10 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
             }
             let Poll::Ready(Some(admitted)) = self.poll_admitted(cx) else { return };
             let (queued, bytes) = match admitted {
-                Ok((command, bytes)) => {
-                    (self.raft.enqueue(command, None, bytes, EnqueueMode::Streamed), bytes)
+                Ok((command, size)) => {
+                    (self.raft.enqueue(command, None, size, EnqueueMode::Streamed), write_bytes(size))
                 }
-                Err(rejection) => (Err(rejection), WRITE_OVERHEAD_BYTES),
+                Err(rejection) => (Err(rejection), write_bytes(0)),
             };
             self.pending_bytes += bytes;
             self.pending.push_back((queued, bytes));
@@ -108,10 +107,10 @@ impl<C: TypeConfig, I: Iterator<Item = C::Command>> WriteStream<C, I> {
                     return Poll::Ready(None);
                 };
                 match self.raft.admit(&mut command) {
-                    Ok(bytes) if self.raft.is_gated(C::command_version(&command)) => {
-                        ((command, bytes), self.raft.query_schemas(None))
+                    Ok(size) if self.raft.is_gated(C::command_version(&command)) => {
+                        ((command, size), self.raft.query_schemas(None))
                     }
-                    admitted => return Poll::Ready(Some(admitted.map(|bytes| (command, bytes)))),
+                    admitted => return Poll::Ready(Some(admitted.map(|size| (command, size)))),
                 }
             }
         };

@@ -39,11 +39,9 @@ pub struct Commands<C: TypeConfig> {
 
 impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
     fn from(commands: Vec<C::Command>) -> Self {
-        Self {
-            sizes: commands.iter().map(C::command_bytes).collect(),
-            commands: commands.into(),
-            ..Self::default()
-        }
+        let mut sizes = SmallVec::with_capacity(commands.len());
+        commands.iter().for_each(|command| sizes.push(C::command_bytes(command)));
+        Self { commands: commands.into(), sizes, ..Self::default() }
     }
 }
 
@@ -180,22 +178,25 @@ impl<C: TypeConfig> Commands<C> {
     }
 
     /// Yields each command after its size.
-    pub(crate) fn into_sized(
-        mut self,
-    ) -> impl ExactSizeIterator<Item = (u64, (C::Command, Option<SessionWrite>))> {
+    pub(crate) fn into_sized(mut self) -> impl Iterator<Item = (u64, (C::Command, Option<SessionWrite>))> {
         std::mem::take(&mut self.sizes).into_iter().zip(self)
     }
 
-    /// Converts the commands to log payloads, each with the size of its entry.
-    pub(crate) fn into_payloads(self) -> impl ExactSizeIterator<Item = (Payload<C>, u64)> {
-        self.into_sized().map(|(bytes, (command, write))| {
-            let payload = match write {
-                None => Payload::Command(command),
-                Some(write) => Payload::InSession(Box::new(SessionCommand { write, command })),
+    /// Passes each command to `take` as a log payload, with its position and the size of its entry.
+    #[inline(always)]
+    pub(crate) fn for_each_payload(self, mut take: impl FnMut(usize, Payload<C>, u64)) {
+        let (sizes, mut sessions) = (&self.sizes[..], &self.sessions[..]);
+        for (position, command) in self.commands.into_iter().enumerate() {
+            let payload = match *sessions {
+                [(at, write), ..] if at == position => {
+                    sessions = &sessions[1..];
+                    Payload::InSession(Box::new(SessionCommand { write, command }))
+                }
+                _ => Payload::Command(command),
             };
-            let bytes = payload.entry_bytes(|_| bytes);
-            (payload, bytes)
-        })
+            let bytes = payload.entry_bytes(|_| sizes[position]);
+            take(position, payload, bytes);
+        }
     }
 }
 

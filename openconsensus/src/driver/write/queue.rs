@@ -163,15 +163,15 @@ impl<C: TypeConfig> WriteQueue<C> {
         self.in_flight_max.store(bytes, Ordering::Relaxed);
     }
 
-    /// Queues the command of one caller, which may belong to a session. `bytes` is its [`write_bytes`].
+    /// Queues the command of one caller, which may belong to a session. `size` is its `command_bytes`.
     pub(crate) fn push(
         self: &Arc<Self>,
         command: C::Command,
         write: Option<SessionWrite>,
-        bytes: u64,
+        size: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
-        self.push_one(command, write, None, bytes, mode)
+        self.push_one(command, write, None, size, mode)
     }
 
     /// Queues the command of one caller, which only a leader of `term` may append.
@@ -179,9 +179,9 @@ impl<C: TypeConfig> WriteQueue<C> {
         self: &Arc<Self>,
         command: C::Command,
         term: Term,
-        bytes: u64,
+        size: u64,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
-        self.push_one(command, None, Some(Condition::Term(term)), bytes, EnqueueMode::Single)
+        self.push_one(command, None, Some(Condition::Term(term)), size, EnqueueMode::Single)
     }
 
     #[inline(always)]
@@ -190,10 +190,10 @@ impl<C: TypeConfig> WriteQueue<C> {
         command: C::Command,
         write: Option<SessionWrite>,
         condition: Option<Condition>,
-        bytes: u64,
+        size: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
-        let mut state = lock(&self.state);
+        let (mut state, bytes) = (lock(&self.state), write_bytes(size));
         self.check_shedding(&state, mode)?;
         let seq = state.next_seq;
         // A chunk waits long only under overload. Otherwise its time is close enough, and saves reading the clock.
@@ -203,7 +203,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             && last.commands.may_merge(condition)
             && let Some(handle) = last.responder.join(seq, now.unwrap_or(last.since))
         {
-            last.commands.push_sized(bytes - WRITE_OVERHEAD_BYTES, command, write);
+            last.commands.push_sized(size, command, write);
             last.bytes += bytes;
             state.queued += Tally::new(mode, Load { commands: 1, bytes });
             state.next_seq += 1;
@@ -214,7 +214,7 @@ impl<C: TypeConfig> WriteQueue<C> {
             return Ok(handle);
         }
         let mut commands = state.spare_buffers.pop().unwrap_or_default().only_if(condition);
-        commands.push_sized(bytes - WRITE_OVERHEAD_BYTES, command, write);
+        commands.push_sized(size, command, write);
         self.push_chunk(state, commands, bytes, mode, None)
     }
 

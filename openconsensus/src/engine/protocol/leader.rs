@@ -35,7 +35,7 @@ use crate::message::{Body, Message};
 use crate::monitoring::leadership::LeadershipEvent;
 use crate::monitoring::metrics::Counters;
 use crate::types::prefetch::{Depth, prefetch};
-use crate::types::{Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
+use crate::types::{Commands, Entry, Index, LogId, Membership, Payload, Term, TypeConfig};
 
 use rounds::RoundTimes;
 
@@ -166,27 +166,27 @@ impl<C: TypeConfig> Context<'_, C> {
     }
 
     pub(super) fn append_one(&mut self, payload: Payload<C>) -> LogId {
-        let bytes = payload.entry_bytes(C::command_bytes);
-        self.append([(payload, bytes)]);
-        self.log.last()
+        let log_id = LogId { term: self.term, index: self.log.last().index + 1 };
+        self.log.0.append(vec![Entry { log_id, time: self.clock.time(), payload }].into());
+        log_id
     }
 
-    /// Appends entries in batches of at most `append_bytes_max`. A reference to one entry, say from a peer's send
-    /// queue, keeps its whole batch in memory. Each payload comes with the size of its entry.
-    pub(super) fn append(&mut self, payloads: impl IntoIterator<Item = (Payload<C>, u64)>) {
+    /// Appends commands in batches of at most `append_bytes_max`. A reference to one entry, say from a peer's
+    /// send queue, keeps its whole batch in memory.
+    pub(super) fn append(&mut self, commands: Commands<C>) {
         let (term, first, time) = (self.term, self.log.last().index + 1, self.clock.time());
-        let payloads = payloads.into_iter();
-        let count = payloads.size_hint().0;
+        let (count, bytes_max) = (commands.len(), self.config.tuning.append_bytes_max);
         let mut batch = NewEntries::with_capacity(count);
-        for (index, (payload, bytes)) in (first..).zip(payloads) {
-            let entry = Entry { log_id: LogId { term, index }, time, payload };
-            if self.config.tuning.append_bytes_max < batch.bytes() + bytes && !batch.is_empty() {
-                let left = count.saturating_sub((index - first) as usize);
-                let full = std::mem::replace(&mut batch, NewEntries::with_capacity(left));
+        commands.for_each_payload(|position, payload, bytes| {
+            if bytes_max < batch.bytes() + bytes && !batch.is_empty() {
+                let full = std::mem::replace(&mut batch, NewEntries::with_capacity(count - position));
                 self.log.0.append(full.into());
             }
-            batch.push_sized(entry, bytes);
-        }
+            batch.push_next(
+                Entry { log_id: LogId { term, index: first + position as u64 }, time, payload },
+                bytes,
+            );
+        });
         self.log.0.append(batch.into());
     }
 }

@@ -42,9 +42,15 @@ impl<C: TypeConfig> Engine<C> {
     /// Whether the committed membership has removed `leader`, which then learns that. A leader that removes itself may finish its term.
     ///
     /// The id may have returned with another store while this node lagged. A message does not name its sender's store, so this node asks.
-    #[inline]
+    #[inline(always)]
     pub(super) fn ignores_removed_leader(&mut self, leader: C::NodeId, term: Term) -> bool {
-        if term == self.term && self.leader() == Some(leader) || self.log.membership().is_member(leader) {
+        let is_followed = term == self.term && self.leader() == Some(leader);
+        !is_followed && self.ignores_new_leader(leader, term)
+    }
+
+    #[cold]
+    fn ignores_new_leader(&mut self, leader: C::NodeId, term: Term) -> bool {
+        if self.log.membership().is_member(leader) {
             return false;
         }
         let committed = &self.log.committed_membership().membership;
@@ -62,11 +68,16 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// The entry by which `message`, in whatever term, proves that this sole voter has lost data.
-    #[inline]
+    #[inline(always)]
     pub(super) fn missed_entry(&self, from: C::NodeId, message: &Message<C>) -> Option<LogId> {
         if self.log.membership().voters().len() != 1 {
             return None;
         }
+        self.missed_entry_of_one_voter(from, message)
+    }
+
+    #[inline(never)]
+    fn missed_entry_of_one_voter(&self, from: C::NodeId, message: &Message<C>) -> Option<LogId> {
         let committed = match &message.body {
             Body::Heartbeat { commit, .. } | Body::Commit { commit } => *commit,
             Body::Removed { membership, .. } if self.log.membership_at().log_id.index < membership.index => {

@@ -130,7 +130,7 @@ impl<C: TypeConfig> Engine<C> {
             return WriteResult::Outdated { term, last };
         }
         cx.counters.commands_appended += commands.len() as u64;
-        cx.append(commands.into_payloads());
+        cx.append(commands);
         WriteResult::Appended { first: LogId { term, index: last + 1 } }
     }
 

@@ -23,7 +23,7 @@ fn queue(writes: u64) -> Arc<WriteQueue<U64>> {
 }
 
 fn push(queue: &Arc<WriteQueue<U64>>, command: u64) -> ResponseHandle<U64> {
-    queue.push(command, None, BYTES, EnqueueMode::Single).unwrap()
+    queue.push(command, None, BYTES - WRITE_OVERHEAD_BYTES, EnqueueMode::Single).unwrap()
 }
 
 fn push_many(
@@ -108,7 +108,7 @@ fn takes_commands_in_order_up_to_capacity() {
 #[test]
 fn only_writes_with_the_same_term_and_no_session_share_a_batch() {
     let queue = queue(100);
-    let in_term = |command, term| queue.push_in_term(command, term, BYTES).unwrap();
+    let in_term = |command, term| queue.push_in_term(command, term, BYTES - WRITE_OVERHEAD_BYTES).unwrap();
     let batch = |command, condition, write| {
         let mut commands = Commands::default().only_if(condition);
         commands.push(command, write);
@@ -254,7 +254,10 @@ fn close_returns_queued_writes_and_rejects_new_ones() {
     let mut handles = [push(&queue, 0), push(&queue, 1)];
     queue.close().for_each(|mut responder| responder.fail(&WriteError::Dropped));
     assert_eq!(poll_each(&mut handles), [(); 2].map(|()| Some(Err(WriteError::Dropped))));
-    assert_eq!(queue.push(2, None, BYTES, EnqueueMode::Single).err(), Some(EnqueueError::Closed));
+    assert_eq!(
+        queue.push(2, None, BYTES - WRITE_OVERHEAD_BYTES, EnqueueMode::Single).err(),
+        Some(EnqueueError::Closed)
+    );
     assert_eq!(push_many(&queue, vec![2; 9], EnqueueMode::TryBatch).err(), Some(EnqueueError::Closed));
 }
 

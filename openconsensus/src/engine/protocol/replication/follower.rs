@@ -74,8 +74,8 @@ impl<C: TypeConfig> Engine<C> {
         self.record_leader_contact(now, from);
         // `Message::check` has checked that the entries follow `prev` and have no term above that of the message.
         let committed = self.log.committed();
-        let committed_prefix =
-            entries.iter().map(|entry| entry.log_id).take_while(|id| id.index <= committed);
+        let overlap = committed.saturating_sub(prev.index).min(entries.len() as u64);
+        let committed_prefix = entries.iter().take(overlap as usize).map(|entry| entry.log_id);
         if self.finds_conflict(now, from, std::iter::once(prev).chain(committed_prefix)) {
             return;
         }

@@ -100,7 +100,12 @@ impl Backlog {
     }
 
     /// That of the oldest mark, so far.
+    #[inline]
     fn sample(&self, now: Instant) -> Sample {
+        // An `apply` in the driver's loop usually ends in the round of its commit.
+        if now == self.oldest.at {
+            return Sample::default();
+        }
         let delay = now.saturating_duration_since(self.oldest.at);
         let in_log = self.disk_wait(now).saturating_sub(self.oldest.disk_wait);
         Sample { delay, in_machine: delay.saturating_sub(in_log) }
