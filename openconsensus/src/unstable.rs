@@ -66,25 +66,25 @@ pub async fn abort<C: TypeConfig>(raft: &Raft<C>) {
 
 /// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that method, but passes on the sessions.
 pub fn avoiding_replay<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
-    sessions.avoids_replay = true;
+    sessions.machine.avoids_replay = true;
     sessions
 }
 
 /// As [`avoiding_replay`], for a state machine that makes its state durable when it is dropped. A graceful stop builds no snapshot of it.
 pub fn saved_on_drop<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
-    sessions.is_saved_on_drop = true;
+    sessions.machine.is_saved_on_drop = true;
     avoiding_replay(sessions)
 }
 
 /// Says that the state machine fsyncs every few MiB anyway, so that the node can flush it often, and keep a short log.
 pub fn flushing_cheaply<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
-    sessions.flushes_cheaply = true;
+    sessions.machine.flushes_cheaply = true;
     sessions
 }
 
 /// Says that the state machine digests values, so that its replicas are compared by default. Every wrapper passes on the sessions.
 pub fn digesting_values<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
-    sessions.digests_values = true;
+    sessions.machine.digests_values = true;
     sessions
 }
 

@@ -237,11 +237,12 @@ fn describe_state<C: TypeConfig>(
     engine: &mut Engine<C>,
     shared: &Shared<C>,
 ) {
-    shared.digests_values.store(sessions.is_some_and(|it| it.digests_values), Ordering::Relaxed);
-    if sessions.is_some_and(|sessions| sessions.flushes_cheaply) {
+    let traits = sessions.map_or_default(|sessions| sessions.machine);
+    shared.digests_values.store(traits.digests_values, Ordering::Relaxed);
+    if traits.flushes_cheaply {
         engine.flush_often();
     }
-    if state_machine.avoids_replay() || sessions.is_some_and(|sessions| sessions.avoids_replay) {
+    if state_machine.avoids_replay() || traits.avoids_replay {
         engine.start_empty_peers_from_snapshots();
         shared.avoids_replay.store(true, Ordering::Relaxed);
     }
@@ -260,7 +261,7 @@ async fn load_sessions<C: TypeConfig>(
     state_machine: &mut impl RaftStateMachine<C>,
 ) -> Result<Option<Sessions<C>>, StartError> {
     let sessions = state_machine.sessions().await.map_err(state_machine_error("reading its sessions"))?;
-    if sessions.as_ref().is_some_and(|table| table.is_of_witness) && !state_machine.is_witness() {
+    if sessions.as_ref().is_some_and(|table| table.machine.is_witness) && !state_machine.is_witness() {
         return Err(StartError::Incompatible(
             "a witness would count as a full replica, because its wrapper does not forward `is_witness`; forward that method, and \
              replace this node with an empty one"

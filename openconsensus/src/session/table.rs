@@ -48,18 +48,24 @@ pub struct Sessions<C: TypeConfig> {
     large: Option<Box<LargeResponses>>,
     /// Not replicated: how many batches this table has decided.
     batches: u64,
-    /// Reveals a witness through a wrapper that does not forward `is_witness`.
-    pub(crate) is_of_witness: bool,
-    /// Not replicated: see [`avoiding_replay`](crate::unstable::avoiding_replay).
-    pub(crate) avoids_replay: bool,
-    /// Not replicated: see [`digesting_values`](crate::unstable::digesting_values).
-    pub(crate) digests_values: bool,
-    /// Not replicated: see [`saved_on_drop`](crate::unstable::saved_on_drop).
-    pub(crate) is_saved_on_drop: bool,
-    /// Not replicated: see [`flushing_cheaply`](crate::unstable::flushing_cheaply).
-    pub(crate) flushes_cheaply: bool,
+    /// Not replicated.
+    pub(crate) machine: MachineTraits,
     /// Not replicated.
     sharing: Option<Sharing<C>>,
+}
+
+/// What a state machine says about itself. A wrapper may omit a method, but it passes on the sessions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MachineTraits {
+    pub(crate) is_witness: bool,
+    /// See [`avoiding_replay`](crate::unstable::avoiding_replay).
+    pub(crate) avoids_replay: bool,
+    /// See [`digesting_values`](crate::unstable::digesting_values).
+    pub(crate) digests_values: bool,
+    /// See [`saved_on_drop`](crate::unstable::saved_on_drop).
+    pub(crate) is_saved_on_drop: bool,
+    /// See [`flushing_cheaply`](crate::unstable::flushing_cheaply).
+    pub(crate) flushes_cheaply: bool,
 }
 
 type SessionMap<R> = IdMap<SessionId, Session<R>>;
@@ -135,11 +141,7 @@ impl<C: TypeConfig> Default for Sessions<C> {
             schema_version: 1,
             large: None,
             batches: 0,
-            is_of_witness: false,
-            avoids_replay: false,
-            digests_values: false,
-            is_saved_on_drop: false,
-            flushes_cheaply: false,
+            machine: MachineTraits::default(),
             sharing: None,
         }
     }
@@ -158,7 +160,7 @@ impl<C: TypeConfig> Sessions<C> {
 
     /// The table of a [`Witness`](crate::Witness), which stays empty.
     pub(crate) fn of_witness() -> Self {
-        Self { is_of_witness: true, ..Self::default() }
+        Self { machine: MachineTraits { is_witness: true, ..MachineTraits::default() }, ..Self::default() }
     }
 
     pub(crate) fn schema_version(&self) -> u32 {

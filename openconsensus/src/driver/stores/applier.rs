@@ -316,7 +316,7 @@ where
             }
         }
         let (mut saved, applied) = (saved, self.applied.last_applied.index);
-        if self.sessions.as_ref().is_some_and(|sessions| sessions.is_saved_on_drop) {
+        if self.sessions.as_ref().is_some_and(|sessions| sessions.machine.is_saved_on_drop) {
             saved = applied;
         } else if saved < applied {
             // The stop has cancelled that build, and two must not overlap.

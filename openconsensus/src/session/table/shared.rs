@@ -112,20 +112,10 @@ impl<C: TypeConfig> Sessions<C> {
     /// Accepts the state machine's offer to share the table, if it has made one.
     pub(crate) fn accept_offer(mut self) -> Self {
         let Some(Sharing::Offered(shared)) = self.sharing.take() else { return self };
-        let Self { schema_version, avoids_replay, digests_values, is_saved_on_drop, flushes_cheaply, .. } =
-            self;
+        let Self { schema_version, machine, .. } = self;
         shared.clear();
         lock(&shared.0).table = Some(self);
-        let sharing = Some(Sharing::Accepted(shared));
-        Self {
-            schema_version,
-            avoids_replay,
-            digests_values,
-            is_saved_on_drop,
-            flushes_cheaply,
-            sharing,
-            ..Self::default()
-        }
+        Self { schema_version, machine, sharing: Some(Sharing::Accepted(shared)), ..Self::default() }
     }
 
     /// Fills the reserved slots, and enforces the byte limit, which otherwise happens while the rows are encoded.
