@@ -18,7 +18,7 @@ impl Config {
     /// | received messages | twice [`receive_bytes_max`](crate::Tuning::receive_bytes_max), plus one call per peer | `receive` waits |
     /// | acknowledgements awaiting fsync | one per write in flight | |
     /// | snapshot chunks | one per direction | the stream pauses |
-    /// | snapshot resend buffers | 24 MiB per peer, for [`snapshots_max`](crate::Tuning::snapshots_max) and two more | a transfer that lost more restarts |
+    /// | snapshot resend buffers, and what a host reads ahead of them | 24 MiB per peer, for [`snapshots_max`](crate::Tuning::snapshots_max) and two more | a transfer that lost more restarts |
     /// | encoded entries | as much again as all entries above | |
     ///
     /// A limit that is smaller than one command grows to fit it.

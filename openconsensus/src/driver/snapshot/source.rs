@@ -48,22 +48,20 @@ impl<C: TypeConfig> Source<C> {
             return Some((permit, Ok(without_state(meta))));
         }
         // Before a build, this tells a state machine that hangs from one that builds for long.
-        let (permit, current) = turn.wait(permit, config.election_timeout_ms, open_current(shared)).await?;
-        if let Self::Current = self {
-            let (is_within_limit, opened) = turn.measure(permit, current).await;
-            if is_within_limit {
-                return Some(opened);
-            }
+        let (mut permit, mut opened) =
+            turn.wait(permit, config.election_timeout_ms, open_current(shared)).await?;
+        if let Self::Build = self {
             drop(opened);
-            turn.priority.is_small = false;
-            return turn.wait(turn.acquire().await, config.election_timeout_ms, open_current(shared)).await;
+            // One permit covers the build and the transfer, so a host sends each snapshot before it builds more.
+            (permit, ()) = turn.wait(permit, tuning.snapshot_install_timeout_ms, build(shared)).await?;
+            (permit, opened) =
+                turn.wait(permit, tuning.snapshot_progress_timeout_ms, open_current(shared)).await?;
         }
-        drop(current);
-        // One permit covers the build and the transfer, so a host sends each snapshot before it builds more.
-        let (permit, ()) = turn.wait(permit, tuning.snapshot_install_timeout_ms, build(shared)).await?;
-        let (permit, built) =
-            turn.wait(permit, tuning.snapshot_progress_timeout_ms, open_current(shared)).await?;
-        Some(turn.measure(permit, built).await.1)
+        if let Some(measured) = turn.measure(permit, opened).await {
+            return Some(measured);
+        }
+        turn.priority.is_small = false;
+        turn.wait(turn.acquire().await, config.election_timeout_ms, open_current(shared)).await
     }
 }
 
@@ -112,13 +110,13 @@ impl<C: TypeConfig> Turn<'_, C> {
         self.shared.throttle.sending.acquire(self.host, self.priority.clone(), tuning).await
     }
 
-    /// Finds out whether the snapshot is small, for this permit and the receiver's. Also returns whether the
-    /// limits allow the permit for that size.
+    /// Finds out whether the snapshot is small, for this permit and the receiver's. Returns `None` if the
+    /// limits do not allow the permit for that size.
     async fn measure(
         &self,
         mut permit: Permit<C>,
         opened: io::Result<Snapshot<C>>,
-    ) -> (bool, (Permit<C>, io::Result<Snapshot<C>>)) {
+    ) -> Option<(Permit<C>, io::Result<Snapshot<C>>)> {
         let is_hosted = self.priority.is_needed.is_some();
         let opened = match opened {
             Ok(snapshot) if is_hosted && snapshot.meta.size_bytes.is_none() => {
@@ -127,7 +125,7 @@ impl<C: TypeConfig> Turn<'_, C> {
             opened => opened,
         };
         let is_large = is_hosted && opened.as_ref().is_ok_and(|snapshot| !is_small(snapshot.meta.size_bytes));
-        (!is_large || permit.count_as_large(), (permit, opened))
+        (!is_large || permit.count_as_large()).then_some((permit, opened))
     }
 
     /// Awaits a `call` of the state machine. After `timeout_ms` that may be hung, so other groups get the permit until

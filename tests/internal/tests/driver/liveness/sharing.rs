@@ -140,8 +140,19 @@ fn long_installs_stay_within_the_limit_and_hung_ones_make_way() {
 
 #[test]
 fn small_snapshot_waits_for_no_large_install_although_the_store_names_no_sizes() {
+    send_small_snapshot_after_large_ones(false);
+}
+
+#[test]
+fn small_snapshot_waits_for_no_large_one_that_was_built_for_its_peer() {
+    send_small_snapshot_after_large_ones(true);
+}
+
+fn send_small_snapshot_after_large_ones(is_stored_once: bool) {
     let tuning = Tuning { snapshots_max: 2, ..Tuning::default() };
-    with(Config { tuning, ..defaults() }, async |fleet| {
+    let snapshot_after_entries = if is_stored_once { Some(1) } else { defaults().snapshot_after_entries };
+    with(Config { tuning, snapshot_after_entries, ..defaults() }, async |fleet| {
+        fleet.disks[&1].lock().is_stored_once = is_stored_once;
         let (leaders, device) = (groups(fleet, 5, &[1]).await, fleet.disks[&2].lock().device.clone());
         for (group, leader) in (1..).zip(&leaders) {
             let is_large = group < 5;
@@ -153,7 +164,13 @@ fn small_snapshot_waits_for_no_large_install_although_the_store_names_no_sizes()
                 .padding_mib
                 .store(5 * usize::from(is_large), Ordering::SeqCst);
             leader.write(1).await.unwrap();
-            leader.purge_log(leader.snapshot().await.unwrap().last.index).await.unwrap();
+            let saved = if is_stored_once {
+                fleet.world.let_pass(TIMEOUT).await;
+                leader.metrics().latest().snapshot
+            } else {
+                leader.snapshot().await.unwrap().last
+            };
+            assert!(0 < leader.purge_log(saved.index).await.unwrap().index);
             leader.add_learner(2, 0, None).await.unwrap();
             fleet.world.let_pass(TIMEOUT).await;
         }
