@@ -105,27 +105,28 @@ impl System {
                 && is_voter(node.engine.membership())
                 && memberships.iter().copied().all(is_voter)
         };
-        let are_majority = |voters: BTreeSet<u64>| {
-            voters.len() / 2 < survivors.iter().filter(|it| voters.contains(&self.engine_id(it.id))).count()
-        };
         memberships.iter().all(has_quorum)
-            && self.requested_voters(state, survivors).is_none_or(are_majority)
+            && !self.may_begin_change_without_quorum(state, survivors)
             && survivors.iter().any(wants_leader)
     }
 
-    /// The voters of a change that a surviving leader has accepted. It may still begin, because the lost nodes may have responded, and
-    /// so counts like an uncommitted membership.
-    fn requested_voters(&self, state: &State, survivors: &[&Node]) -> Option<BTreeSet<u64>> {
-        let node = survivors
-            .iter()
-            .find(|it| Some(it.id) == state.changing && it.engine.leading_term().is_some())?;
-        let voters = node.engine.membership().voters();
-        match self.change.as_ref()? {
-            MembershipChange::Promote(ids) => Some(voters | ids),
-            MembershipChange::Demote(ids) | MembershipChange::Remove(ids) => Some(voters - ids),
-            MembershipChange::SetVoters(ids) => Some(ids.clone()),
-            _ => None,
-        }
+    /// Whether a surviving leader has accepted a change whose voters are a majority only with lost nodes that have
+    /// responded to it. That change may still begin. One that needs a node which has never responded must wait or fail.
+    fn may_begin_change_without_quorum(&self, state: &State, survivors: &[&Node]) -> bool {
+        let has_accepted = |it: &&&Node| Some(it.id) == state.changing && it.engine.leading_term().is_some();
+        let Some(leader) = survivors.iter().find(has_accepted) else { return false };
+        let current = leader.engine.membership().voters();
+        let voters = match &self.change {
+            Some(MembershipChange::Promote(ids)) => current | ids,
+            Some(MembershipChange::Demote(ids) | MembershipChange::Remove(ids)) => current - ids,
+            Some(MembershipChange::SetVoters(ids)) => ids.clone(),
+            _ => return false,
+        };
+        let peers = leader.engine.metrics(leader.now).peers;
+        let survives = |id: &&u64| survivors.iter().any(|it| self.engine_id(it.id) == **id);
+        let has_responded = |id: &&u64| peers.get(id).is_some_and(|peer| peer.contact_ms.is_some());
+        voters.iter().filter(survives).count() <= voters.len() / 2
+            && voters.len() / 2 < voters.iter().filter(|id| survives(id) || has_responded(id)).count()
     }
 
     /// The latest committed membership, and the uncommitted ones that are in effect on a survivor.
