@@ -14,7 +14,7 @@ use openconsensus_store_state::thread::{ThreadBackend, WriteContent};
 use openconsensus_store_state::{Codec, SendConfig, catch_panic, misuse};
 
 use crate::contents::{Contents, SessionRows, load_sessions};
-use crate::deep::Deep;
+use crate::deep::{Deep, on_large_stack};
 use crate::encoding::does_not_survive;
 use crate::format_file::FormatFile;
 use crate::reader::StateReader;
@@ -53,7 +53,31 @@ pub(crate) struct Store<S, C: SendConfig> {
     clone_time: Cell<Duration>,
 }
 
-impl<S: State, C: SendConfig> Work for Store<S, C> {}
+impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Work for Store<S, C> {
+    /// A graceful stop may have saved the standby. The next start must find the state that was served.
+    fn stop(&mut self) {
+        let is_saved = self.covered == self.applied.last_applied.index;
+        let Some(Ok(saved)) =
+            self.standby.take().filter(|_| is_saved).and_then(Standby::into_copy).map(|it| it())
+        else {
+            return;
+        };
+        let reader = &self.reader;
+        let differs = on_large_stack(|_| {
+            let differs = catch_panic(|| reader.read(|state| *state != *saved));
+            saved.drop_here();
+            differs
+        });
+        if let Ok(Ok(true)) = differs {
+            let error = self.save().err().map(tracing::field::display);
+            tracing::warn!(
+                error,
+                "saving the state again, because it differs from its second copy; unless it has a NaN, `apply` is not \
+                 deterministic"
+            );
+        }
+    }
+}
 
 impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Store<S, C> {
     pub(crate) fn new(
@@ -104,7 +128,8 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
         Ok(self.shared_sessions.offer(load_sessions(rows.as_ref().unwrap_or(&self.sessions), self.codec)?))
     }
 
-    /// Precedes each build. `table` is a copy of the shared table for the applied state, if the caller has one.
+    /// Must precede each build, because it may apply a batch, and a build reads the applied state before its
+    /// [`capture`](ThreadBackend::capture). `table` is a copy of the shared table for that state, if the caller has one.
     pub(crate) fn prepare_build(&mut self, table: Option<SessionsCopy<C>>) -> io::Result<()> {
         let table = if table.is_some() { table } else { self.copy_sessions()? };
         let rows = self.sessions.clone();
@@ -133,23 +158,24 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
     /// Writes a snapshot before the node stops on a `lost` file, because the state in memory may be the last copy. Returns the error to
     /// stop with.
     pub(crate) fn save_after(&mut self, lost: &io::Error) -> io::Error {
-        let mut save = || -> io::Result<()> {
-            self.format.check()?;
-            // Nothing would retry a build that fails with the standby.
-            self.standby = None;
-            self.prepare_build(None)?;
-            files::create_dir(&self.snapshots.folder().path(""))?;
-            let (file, content) = (self.create_file()?, self.capture()?);
-            let built =
-                self.snapshots.write(file, self.applied.clone(), |output| content(output, &|| true))?;
-            protocol::publish(self, built, None)?;
-            Ok(())
-        };
-        let outcome = match save() {
+        let outcome = match self.save() {
             Ok(()) => "The state is saved in a new snapshot".into(),
             Err(error) => format!("The state could not be saved in a new snapshot ({})", error.kind()),
         };
         io::Error::new(lost.kind(), format!("{lost}. {outcome}"))
+    }
+
+    /// Writes a snapshot of the state itself, on this thread.
+    fn save(&mut self) -> io::Result<()> {
+        self.format.check()?;
+        // Nothing would retry a build that fails with the standby.
+        self.standby = None;
+        self.prepare_build(None)?;
+        files::create_dir(&self.snapshots.folder().path(""))?;
+        let (file, content) = (self.create_file()?, self.capture()?);
+        let built = self.snapshots.write(file, self.applied.clone(), |output| content(output, &|| true))?;
+        protocol::publish(self, built, None)?;
+        Ok(())
     }
 
     pub(crate) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<S::Response>> {
@@ -253,17 +279,19 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Thre
 
     fn capture(&mut self) -> Result<WriteContent, Failure> {
         let rows = self.rows_of_build.take().expect("the build is prepared");
-        let (state, is_slow): (MakeCopy<S>, _) = match self.standby.take().and_then(Standby::into_copy) {
-            Some(copy) => (copy, true),
-            None => {
-                let clone = self.clone_state()?;
-                (Box::new(|| Ok(clone)), CLONE_TIME_MIN <= self.clone_time.get())
-            }
+        let copy = self.standby.take().and_then(Standby::into_copy);
+        let has_clone = copy.is_none();
+        let state: MakeCopy<S> = if let Some(copy) = copy {
+            copy
+        } else {
+            let clone = self.clone_state()?;
+            Box::new(|| Ok(clone))
         };
-        let (standby, sender) = is_slow.then(Standby::of_build).unzip();
+        let is_slow = !has_clone || CLONE_TIME_MIN <= self.clone_time.get();
+        let (standby, keeper) = is_slow.then(|| Standby::of_build(has_clone)).unzip();
         self.standby = standby;
         Ok(Box::new(move |output, is_wanted| {
-            Contents { state: state()?, sessions: rows() }.write::<C>(output, is_wanted, sender)
+            Contents { state: state()?, sessions: rows() }.write::<C>(output, is_wanted, keeper)
         }))
     }
 }

@@ -1,5 +1,6 @@
 //! A state whose clone is slow, and sessions whose rows exist only in snapshots.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,6 +24,8 @@ struct Large {
     /// How often this very value was cloned.
     #[serde(skip)]
     clones: AtomicU64,
+    /// Differs whenever a command of [`RANDOM`] is applied again.
+    random: u64,
 }
 
 mod shared {
@@ -49,13 +52,18 @@ impl Clone for Large {
         if !self.padding.is_empty() {
             std::thread::sleep(Duration::from_millis(20)); // paces
         }
-        Self { padding: self.padding.clone(), commands: self.commands.clone(), clones: 0.into() }
+        Self {
+            padding: self.padding.clone(),
+            commands: self.commands.clone(),
+            clones: 0.into(),
+            random: self.random,
+        }
     }
 }
 
 impl PartialEq for Large {
     fn eq(&self, other: &Self) -> bool {
-        (&self.padding, self.commands()) == (&other.padding, other.commands())
+        (&self.padding, self.commands(), self.random) == (&other.padding, other.commands(), other.random)
     }
 }
 
@@ -66,6 +74,9 @@ impl State for Large {
 
     fn apply(&mut self, (padding, _): &(usize, u64), _: Stamp) -> u64 {
         self.padding = "x".repeat(*padding);
+        if *padding == RANDOM {
+            self.random = RandomState::new().hash_one(());
+        }
         self.commands.fetch_add(1, Ordering::SeqCst) + 1
     }
 
@@ -80,6 +91,7 @@ const COUNTED_BYTES: u64 = 300_001;
 static MEASUREMENTS: AtomicU64 = AtomicU64::new(0);
 
 const LARGE: usize = 1 << 20;
+const RANDOM: usize = LARGE + 1;
 
 impl Node<Large> {
     /// Writes 3 MiB and builds a snapshot. Returns whether that has cloned the state.
@@ -113,6 +125,18 @@ async fn only_the_first_snapshot_of_a_large_state_clones_it() {
 }
 
 #[tokio::test]
+async fn graceful_stop_saves_the_served_state_even_if_apply_is_not_deterministic() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::<Large>::alone(dir.path()).await;
+    node.write_and_compact(LARGE).await;
+    assert!(!node.write_and_compact(RANDOM).await);
+    node.raft.write((LARGE, 0)).await.unwrap();
+    let served = node.reader.read(|state| state.random).unwrap();
+    node.raft.shutdown().await;
+    assert_eq!(open::<Large>(dir.path(), 1).unwrap().1.reader().read(|state| state.random).unwrap(), served);
+}
+
+#[tokio::test]
 async fn restarted_node_decodes_its_second_copy_and_clones_if_the_snapshot_is_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let (mut node, mut commands) = (Node::<Large>::alone(dir.path()).await, 6);
@@ -142,11 +166,15 @@ async fn restarted_node_decodes_its_second_copy_and_clones_if_the_snapshot_is_co
 #[tokio::test]
 async fn command_is_measured_once_even_if_the_queue_is_split() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, commands) = (Node::<Large>::alone(dir.path()).await, vec![(0, COUNTED_BYTES); 200]);
+    let (node, commands) = (Node::<Large>::alone(dir.path()).await, vec![(0, COUNTED_BYTES); 300]);
+    // An entry that the cache has evicted is decoded from the log, and that is a new command to measure.
+    let mut config = node.raft.config();
+    config.tuning.tail_bytes_max = 1 << 30;
+    node.raft.reconfigure(config).unwrap();
     try_join_all(commands.iter().map(|command| node.raft.write(*command))).await.unwrap();
     node.raft.write_many(commands.clone()).await.unwrap();
     node.raft.write_stream(commands).try_collect::<Vec<_>>().await.unwrap();
-    assert_eq!(MEASUREMENTS.load(Ordering::SeqCst), 600);
+    assert_eq!(MEASUREMENTS.load(Ordering::SeqCst), 900);
 }
 
 /// Stores the write's number under the key of its session.
