@@ -8,7 +8,7 @@ readonly TEST_GATES=(unit own_parts listings readme power_loss)
 # These run beside `build`, which leaves them little CPU time.
 readonly QUICK_GATES=(lock no_tokio)
 # These run beside the tests, which often wait. The gates that download are early, and `test` gets Cargo's lock first.
-readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy documented scorecard)
+readonly BACKGROUND_GATES=(fmt alerts python build_rest clippy documented)
 
 # Targets that a plain `cargo test` skips, because they are slow to compile.
 readonly OPT_IN=(--test examples --test counters --test http --test smol --test sqlite)
@@ -89,11 +89,6 @@ gate_power_loss() { # Every store passes its suite on the supplied disk, survive
   step cargo test --workspace --test it -- --ignored conforms_on_the_supplied_disk &
   step cargo test --workspace --test power_loss
   wait $!
-}
-
-gate_scorecard() { # Routine operations cost no more than their ideals or than in the last release, and the tables are up to date.
-  # An optimized build and its run take about half the CPU time of the run of a debug build.
-  cargo run --release -p openconsensus-scorecard -- check
 }
 
 gate_alerts() { # The alert rules are valid, and fire at their thresholds. `ignored` runs them on real clusters.

@@ -5,7 +5,7 @@ readonly FULL_WAITING_GATES=(nemesis python_clients browser systemd kubernetes p
 # These run beside the waiting gates at a low priority, so they must not build in target/debug.
 readonly FULL_BUILD_GATES=(doc core grpc service cross msrv nightly unlocked package licences advisories workflows)
 # These run last, because they would starve a gate of low priority until it times out.
-readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
+readonly FULL_BUSY_GATES=(samples opt_in shards liveness scorecard scorecard_full slow_targets upgrade clusters benchmarks rocksdb lmdb single_threaded model simulation fresh demo breaks)
 
 # The size of each randomized run; tests/internal/README.md describes longer ones. A failure prints the command that reproduces it.
 readonly ENGINE_SEEDS=5000
@@ -99,6 +99,11 @@ gate_ignored() { # The tests that run long, mount a disk or need promtool.
 
 gate_liveness() { # The long simulations of survivors, bursts, overload and slow nodes. With `ignored`, they could exceed a gate's time.
   cargo test --workspace --no-fail-fast -- --ignored liveness::
+}
+
+gate_scorecard() { # Routine operations cost no more than their ideals or than in the last release, and the tables are up to date.
+  # An optimized build and its run take about half the CPU time of the run of a debug build.
+  cargo run --release -p openconsensus-scorecard -- check
 }
 
 gate_scorecard_full() { # The scorecard's further cells, and all cells with all seeds.
