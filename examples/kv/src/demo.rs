@@ -12,11 +12,11 @@ mod imported;
 mod input;
 mod kill;
 mod load;
-mod model;
 mod phases;
 mod report;
 mod ui;
 mod verify;
+mod written;
 
 use std::io::{self, Write};
 use std::path::PathBuf;

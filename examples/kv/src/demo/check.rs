@@ -1,17 +1,55 @@
 //! Compares the nodes' contents with the expected state, to find lost and differing keys.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::Serialize;
 
 use super::imported::Imported;
-use super::model::{Fault, FaultKind, Model};
+use super::written::Written;
 
 /// Maximum faults listed per node. All are counted.
 const LISTED_MAX: usize = 20;
 
 /// The whole contents of a state machine, read through one node.
 pub(super) type Contents = BTreeMap<String, Vec<u8>>;
+
+/// The kind of a consistency violation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum FaultKind {
+    /// A state older than one that was already acknowledged.
+    Outdated,
+    /// A value that no acknowledged write has.
+    Foreign,
+    /// A write was applied twice.
+    Twice,
+}
+
+impl fmt::Display for FaultKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Outdated => "outdated",
+            Self::Foreign => "foreign",
+            Self::Twice => "twice",
+        })
+    }
+}
+
+/// A consistency violation on one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Fault {
+    pub(super) kind: FaultKind,
+    pub(super) key: String,
+    /// What was expected and what was observed.
+    pub(super) detail: String,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} ({})", self.key, self.detail, self.kind)
+    }
+}
 
 /// The result of checking one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -37,7 +75,7 @@ impl Findings {
         let Err(fault) = verdict else { return };
         match fault.kind {
             FaultKind::Outdated => self.lost += 1,
-            FaultKind::Foreign | FaultKind::Refused | FaultKind::Twice => self.differing += 1,
+            FaultKind::Foreign | FaultKind::Twice => self.differing += 1,
         }
         if self.faults.len() < LISTED_MAX {
             self.faults.push(fault);
@@ -49,7 +87,7 @@ impl Findings {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expected<'a> {
     pub(super) imported: &'a Imported,
-    pub(super) model: &'a Model,
+    pub(super) written: &'a Written,
 }
 
 impl Expected<'_> {
@@ -58,13 +96,13 @@ impl Expected<'_> {
         if self.imported.contains(key) {
             self.imported.check_value(key, value)
         } else {
-            self.model.check_value(key, value)
+            self.written.check_value(key, value)
         }
     }
 
     /// Every key that the import or a client has written.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
-        self.imported.keys().chain(self.model.keys())
+        self.imported.keys().chain(self.written.keys())
     }
 
     /// Checks the full contents of a node: all expected keys must be present, and no others.
@@ -134,40 +172,39 @@ pub(super) fn common_checksum(checksums: &[Checksum]) -> Result<Checksum, String
 
 #[cfg(test)]
 mod tests {
-    use super::super::model::Change;
     use super::*;
 
     const KEY: &str = "~demo/00/000";
 
     /// Two imported lines, and a client's key that was written twice. All writes are acknowledged.
-    fn fixture() -> (Imported, Model, Contents) {
+    fn fixture() -> (Imported, Written, Contents) {
         let mut imported = Imported::default();
         let lines = vec![("a".into(), b"1".to_vec()), ("b".into(), b"2".to_vec())];
         imported.sent(&lines);
         imported.acknowledged(&lines);
-        let mut model = Model::default();
+        let mut written = Written::default();
         let mut contents: Contents = lines.into_iter().collect();
         for _ in 0..2 {
-            let write = model.begin_write(KEY, Change::Put);
-            model.acknowledged(&write, write.expected.as_deref());
-            contents.insert(KEY.into(), write.value.unwrap());
+            let value = written.begin_write(KEY);
+            written.acknowledged(KEY, Some(value.clone()));
+            contents.insert(KEY.into(), value);
         }
-        (imported, model, contents)
+        (imported, written, contents)
     }
 
     #[test]
     fn expected_contents_pass() {
-        let (imported, model, contents) = fixture();
-        let findings = Expected { imported: &imported, model: &model }.check_contents(&contents);
+        let (imported, written, contents) = fixture();
+        let findings = Expected { imported: &imported, written: &written }.check_contents(&contents);
         assert_eq!(findings, Findings { keys: 3, ..Findings::default() });
         assert!(findings.is_clean());
     }
 
     #[test]
     fn reports_lost_line() {
-        let (imported, model, mut contents) = fixture();
+        let (imported, written, mut contents) = fixture();
         contents.remove("b");
-        let findings = Expected { imported: &imported, model: &model }.check_contents(&contents);
+        let findings = Expected { imported: &imported, written: &written }.check_contents(&contents);
         assert_eq!((findings.lost, findings.differing), (1, 0));
         assert_eq!(findings.faults[0].key, "b");
         assert!(!findings.is_clean());
@@ -175,11 +212,11 @@ mod tests {
 
     #[test]
     fn reports_lost_client_write() {
-        let (imported, model, mut contents) = fixture();
+        let (imported, written, mut contents) = fixture();
         // The second write is lost: the value of the first one is back.
-        let mut before = Model::default();
-        contents.insert(KEY.into(), before.begin_write(KEY, Change::Put).value.unwrap());
-        let expected = Expected { imported: &imported, model: &model };
+        let mut before = Written::default();
+        contents.insert(KEY.into(), before.begin_write(KEY));
+        let expected = Expected { imported: &imported, written: &written };
         let findings = expected.check_contents(&contents);
         assert_eq!((findings.lost, findings.differing), (1, 0));
         assert_eq!(findings.faults[0].key, KEY);
@@ -190,11 +227,11 @@ mod tests {
 
     #[test]
     fn reports_wrong_values_and_unknown_keys() {
-        let (imported, model, mut contents) = fixture();
+        let (imported, written, mut contents) = fixture();
         contents.insert("a".into(), b"not what was imported".to_vec());
         contents.insert(KEY.into(), b"not what was written".to_vec());
         contents.insert("c".into(), b"not written at all".to_vec());
-        let findings = Expected { imported: &imported, model: &model }.check_contents(&contents);
+        let findings = Expected { imported: &imported, written: &written }.check_contents(&contents);
         assert_eq!((findings.lost, findings.differing), (0, 3));
         let keys: Vec<&str> = findings.faults.iter().map(|fault| fault.key.as_str()).collect();
         assert_eq!(keys, ["a", KEY, "c"]);
@@ -206,16 +243,16 @@ mod tests {
         let lines: Vec<_> = (0..1000).map(|i| (format!("{i:04}"), b"x".to_vec())).collect();
         imported.sent(&lines);
         imported.acknowledged(&lines);
-        let model = Model::default();
-        let findings = Expected { imported: &imported, model: &model }.check_contents(&Contents::new());
+        let written = Written::default();
+        let findings = Expected { imported: &imported, written: &written }.check_contents(&Contents::new());
         assert_eq!(findings.lost, 1000);
         assert_eq!(findings.faults.len(), LISTED_MAX);
     }
 
     #[test]
     fn sample_is_checked_like_full_contents() {
-        let (imported, model, contents) = fixture();
-        let expected = Expected { imported: &imported, model: &model };
+        let (imported, written, contents) = fixture();
+        let expected = Expected { imported: &imported, written: &written };
         let mut sample = vec![("a".to_owned(), contents.get("a").cloned()), ("b".to_owned(), None)];
         assert_eq!(expected.check_sample(&sample).lost, 1);
         sample[1].1 = contents.get("b").cloned();

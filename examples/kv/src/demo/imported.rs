@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::model::{Fault, FaultKind};
+use super::check::{Fault, FaultKind};
 
 /// A key and its value.
 pub(super) type Line = (String, Vec<u8>);

@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, current_leader, healthy_leader};
-use super::load::{KEY_PREFIX, SharedModel, send_write};
-use super::model::Change;
+use super::load::{Change, KEY_PREFIX, SharedWritten, send_write};
 use super::report::KillFigures;
 use crate::client::{Client, ClientOptions};
 use crate::outcome::{Failure, Result};
@@ -21,7 +20,7 @@ const LAG_ENTRIES_MAX: u64 = 1000;
 /// Writes the key `name`, trying the nodes in turn, and returns the time of the acknowledgement.
 pub(super) async fn probe(
     addresses: Vec<String>,
-    model: &SharedModel,
+    written: &SharedWritten,
     name: &str,
     timeout: Duration,
 ) -> Result<Instant> {
@@ -37,8 +36,7 @@ pub(super) async fn probe(
             ..ClientOptions::default()
         },
     );
-    let attempt = model.lock().begin_write(&format!("{KEY_PREFIX}{name}"), Change::Put);
-    if send_write(&client, model, &attempt).await {
+    if send_write(&client, written, &format!("{KEY_PREFIX}{name}"), Change::Put).await {
         return Ok(Instant::now());
     }
     let seconds = timeout.as_secs_f32();
@@ -48,7 +46,7 @@ pub(super) async fn probe(
 /// Kills the leader, waits for a new one, restarts the killed node, and waits until it has caught up.
 pub(super) async fn kill_leader(
     cluster: &mut Cluster,
-    model: &SharedModel,
+    written: &SharedWritten,
     timeout: Duration,
 ) -> Result<KillFigures> {
     let before = cluster.wait_healthy("a leader to kill", timeout).await?;
@@ -63,7 +61,7 @@ pub(super) async fn kill_leader(
             .await?;
         Ok((next, killed.elapsed()))
     };
-    let probed = probe(addresses, model, "kill", timeout);
+    let probed = probe(addresses, written, "kill", timeout);
     let ((next, without_leader), acknowledged) = futures::future::try_join(elected, probed).await?;
 
     let missed = next.committed_index + MISSED_ENTRIES;

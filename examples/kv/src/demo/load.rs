@@ -1,4 +1,4 @@
-//! Closed-loop clients that read and write, and record the results in the model.
+//! Closed-loop clients that read and write their own keys, and check each response.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use tokio::task::JoinSet;
 
-use super::model::{Attempt, Change, Model};
 use super::report::LoadFigures;
+use super::written::Written;
 use crate::client::{Client, ClientError, Command, Response};
 use crate::outcome::{Failure, Result};
 
@@ -28,12 +28,12 @@ const OPERATION_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time limit of a read from a specific node, which may be down.
 const READ_FROM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The model, shared by all clients. Never locked across an await.
+/// The expected state, shared by all clients. Never locked across an await.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedModel(Arc<Mutex<Model>>);
+pub(super) struct SharedWritten(Arc<Mutex<Written>>);
 
-impl SharedModel {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Model> {
+impl SharedWritten {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Written> {
         // A panic under the lock fails the demo anyway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -68,19 +68,19 @@ impl Serving {
 #[derive(Debug)]
 pub(super) struct Load {
     clients: usize,
-    model: SharedModel,
+    written: SharedWritten,
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
     started: Instant,
 }
 
 impl Load {
-    /// Starts `clients` clients. Their operations depend on `seed` and on the responses.
+    /// Starts `clients` clients. Their operations depend on `seed`.
     pub(super) fn start(
         clients: usize,
         client: &Client,
         serving: &Serving,
-        model: &SharedModel,
+        written: &SharedWritten,
         seed: u64,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -88,12 +88,12 @@ impl Load {
         for number in 0..clients {
             let mut owner = Owner {
                 number,
-                generations: vec![0; SLOTS],
+                last_slot: 0,
                 rng: Rng::with_seed(seed.wrapping_add(number as u64)),
                 client: client.with_timeout(OPERATION_TIMEOUT),
                 direct_client: client.with_timeout(READ_FROM_TIMEOUT),
                 serving: serving.clone(),
-                model: model.clone(),
+                written: written.clone(),
             };
             let stop = stop.clone();
             tasks.spawn(async move {
@@ -102,7 +102,7 @@ impl Load {
                 }
             });
         }
-        Self { clients, model: model.clone(), stop, tasks, started: Instant::now() }
+        Self { clients, written: written.clone(), stop, tasks, started: Instant::now() }
     }
 
     /// Waits until `operations` more operations have succeeded.
@@ -112,7 +112,7 @@ impl Load {
     /// `timeout` expired.
     pub(super) async fn wait_for_operations(&self, operations: u64, timeout: Duration) -> Result<()> {
         let done = || {
-            let tally = self.model.lock().tally();
+            let tally = self.written.lock().tally();
             tally.acknowledged + tally.reads
         };
         let start = done();
@@ -145,30 +145,30 @@ impl Load {
         tokio::time::timeout(OPERATION_TIMEOUT * 2, all)
             .await
             .map_err(|_| Failure::negative("the clients did not finish their operations in time"))??;
-        let model = self.model.lock();
-        let tally = model.tally();
+        let written = self.written.lock();
+        let tally = written.tally();
         let seconds = elapsed.as_secs_f64();
         Ok(LoadFigures {
             clients: self.clients,
             tally,
-            keys: model.names().len(),
+            keys: written.keys().len(),
             seconds,
             operations_per_second: (tally.acknowledged + tally.reads) as f64 / seconds,
         })
     }
 }
 
-/// A client. It is the only writer of its keys, which all clients read.
+/// A client. No other client reads or writes its keys.
 #[derive(Debug)]
 struct Owner {
     number: usize,
-    /// The generation of each slot's key. If a write may still be applied, the slot moves on to a new key.
-    generations: Vec<u32>,
+    /// The slot of the last write, which is the likeliest to expose a stale read.
+    last_slot: usize,
     rng: Rng,
     client: Client,
     direct_client: Client,
     serving: Serving,
-    model: SharedModel,
+    written: SharedWritten,
 }
 
 impl Owner {
@@ -187,72 +187,76 @@ impl Owner {
             (0, _) => Change::Put,
             (_, _) => Change::Replace,
         };
-        let attempt = {
-            let mut model = self.model.lock();
-            let mut key = self.key(slot);
-            while !model.is_writable(&key) {
-                self.generations[slot] += 1;
-                key = self.key(slot);
-            }
-            model.begin_write(&key, change)
-        };
-        send_write(&self.client, &self.model, &attempt).await;
+        send_write(&self.client, &self.written, &self.key(slot), change).await;
+        self.last_slot = slot;
     }
 
     async fn read(&mut self) {
-        let (read, node) = {
-            let model = self.model.lock();
-            let recent = if self.rng.bool() { self.rng.choice(model.recent()) } else { None };
-            let Some(key) = recent.or_else(|| self.rng.choice(model.names())) else { return };
-            let read = model.begin_read(key);
-            (read, if self.rng.bool() { self.serving.pick(&mut self.rng) } else { None })
-        };
+        let slot = if self.rng.bool() { self.last_slot } else { self.rng.usize(..SLOTS) };
+        let key = self.key(slot);
+        let node = if self.rng.bool() { self.serving.pick(&mut self.rng) } else { None };
         let result = match node {
-            Some(node) => self.direct_client.get_from(&node, &read.key).await,
-            None => self.client.get(&read.key).await,
+            Some(node) => self.direct_client.get_from(&node, &key).await,
+            None => self.client.get(&key).await,
         };
-        let mut model = self.model.lock();
+        let mut written = self.written.lock();
         match result {
-            Ok(value) => model.finish_read(&read, value.as_deref()),
-            Err(_) => model.read_failed(),
+            Ok(value) => written.read(&key, value.as_deref()),
+            Err(_) => written.read_failed(),
         }
     }
 
     fn key(&self, slot: usize) -> String {
-        let (number, generation) = (self.number, self.generations[slot]);
-        format!("{KEY_PREFIX}{number:02}/{slot:03}.{generation}")
+        format!("{KEY_PREFIX}{:02}/{slot:03}", self.number)
     }
 }
 
-/// Sends a write and records its outcome in the model. Returns whether it was acknowledged.
-pub(super) async fn send_write(client: &Client, model: &SharedModel, attempt: &Attempt) -> bool {
-    let key = attempt.key.clone();
-    let command = match (attempt.change, attempt.value.clone()) {
-        (Change::Put, Some(value)) => Command::Put { key, value },
-        (Change::Put | Change::Delete, None) | (Change::Delete, Some(_)) => Command::Delete { key },
-        (Change::Replace, value) => Command::CompareAndSet { key, expected: attempt.expected.clone(), value },
+/// What a write does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Sets the key unconditionally.
+    Put,
+    /// Deletes the key unconditionally.
+    Delete,
+    /// Compare-and-set against the last acknowledged value.
+    Replace,
+}
+
+/// Sends a write, checks its response and records its outcome. Returns whether it was acknowledged.
+pub(super) async fn send_write(client: &Client, written: &SharedWritten, key: &str, change: Change) -> bool {
+    let fresh = written.lock().begin_write(key);
+    let value = (change != Change::Delete).then(|| fresh.clone());
+    let command = match change {
+        Change::Put => Command::Put { key: key.to_owned(), value: fresh },
+        Change::Delete => Command::Delete { key: key.to_owned() },
+        Change::Replace => {
+            let expected = written.lock().value(key).map(<[u8]>::to_vec);
+            Command::CompareAndSet { key: key.to_owned(), expected, value: Some(fresh) }
+        }
     };
     let result = client.apply(command).await;
-    let mut model = model.lock();
-    match result {
-        Ok(Response::Previous(previous)) => model.acknowledged(attempt, previous.as_deref()),
-        Ok(Response::Compared { set: true, actual }) => model.acknowledged(attempt, actual.as_deref()),
-        Ok(Response::Compared { set: false, actual }) => {
-            model.not_replaced(attempt, actual.as_deref());
-            return false;
-        }
+    let mut written = written.lock();
+    let (is_applied, previous) = match result {
+        Ok(Response::Previous(previous)) => (true, previous),
+        Ok(Response::Compared { set, actual }) => (set, actual),
         // A response that does not match the request leaves the outcome unknown too.
         Ok(Response::Batch(_) | Response::Long { .. })
         | Err(ClientError::Unknown { .. } | ClientError::Failed(_)) => {
-            model.unknown(attempt);
+            written.unknown(key);
             return false;
         }
         Err(ClientError::Refused(_) | ClientError::Unavailable { .. } | ClientError::Busy(_)) => {
-            model.refused(attempt);
+            written.refused();
             return false;
         }
+    };
+    written.check_previous(key, value.as_deref(), previous.as_deref());
+    if is_applied {
+        written.acknowledged(key, value);
+    } else {
+        written.refused();
     }
-    true
+    is_applied
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::import::{Import, SharedImported};
 use super::input::{self, Input};
 use super::kill::{kill_leader, millis, probe};
-use super::load::{Load, SharedModel};
+use super::load::{Load, SharedWritten};
 use super::report::{ChangeFigures, Report};
 use super::ui::Ui;
 use super::verify::verify;
@@ -43,7 +43,7 @@ const LISTED_MAX: usize = 20;
 pub(super) struct Demo<'a> {
     args: &'a DemoArgs,
     ui: &'a Ui,
-    model: SharedModel,
+    written: SharedWritten,
     imported: SharedImported,
     report: Report,
 }
@@ -53,7 +53,7 @@ impl<'a> Demo<'a> {
         Self {
             args,
             ui,
-            model: SharedModel::default(),
+            written: SharedWritten::default(),
             imported: SharedImported::default(),
             report: Report::default(),
         }
@@ -78,16 +78,16 @@ impl<'a> Demo<'a> {
     }
 
     fn record_load_faults(&mut self) {
-        let model = self.model.lock();
-        self.report.stale_reads = model.faults().len() as u64;
-        self.report.load_faults = model.faults().iter().take(LISTED_MAX).cloned().collect();
+        let written = self.written.lock();
+        self.report.stale_reads = written.faults().len() as u64;
+        self.report.load_faults = written.faults().iter().take(LISTED_MAX).cloned().collect();
     }
 
     async fn phases(&mut self, cluster: &mut Cluster, input: Input) -> Result<()> {
         let ui = self.ui;
         let client = cluster.client(ClientOptions::default());
         let clients = self.args.clients as usize;
-        let load = Load::start(clients, &client, cluster.serving(), &self.model, self.args.seed);
+        let load = Load::start(clients, &client, cluster.serving(), &self.written, self.args.seed);
         let mut import = Import::start(input.batches, &client, &self.imported);
         ui.follow(import.lines(), import.progress());
 
@@ -106,8 +106,8 @@ impl<'a> Demo<'a> {
         self.record_load_faults();
         // All writers have stopped.
         let imported = std::mem::take(&mut *self.imported.lock());
-        let model = std::mem::take(&mut *self.model.lock());
-        let expected = Expected { imported: &imported, model: &model };
+        let written = std::mem::take(&mut *self.written.lock());
+        let expected = Expected { imported: &imported, written: &written };
         let check = verify(cluster, expected, self.args.seed, TIMEOUT, &mut self.report);
         ui.phase("reading everything back through every node", check).await
     }
@@ -130,7 +130,7 @@ impl<'a> Demo<'a> {
                 load.wait_for_operations(operations, TIMEOUT).await?;
                 import.allow(end);
                 import.wait_for_line(start + (end - start) / 3, TIMEOUT).await?;
-                let figures = kill_leader(cluster, &self.model, TIMEOUT).await?;
+                let figures = kill_leader(cluster, &self.written, TIMEOUT).await?;
                 import.wait_for_line(end, TIMEOUT).await?;
                 Ok(figures)
             };
@@ -179,7 +179,7 @@ impl<'a> Demo<'a> {
         let start = async {
             cluster.restart_all()?;
             cluster.wait_healthy("the cluster to serve again", TIMEOUT).await?;
-            probe(cluster.addresses(), &self.model, "restart", TIMEOUT).await.map(|_| 1)
+            probe(cluster.addresses(), &self.written, "restart", TIMEOUT).await.map(|_| 1)
         };
         self.report.changes.push(change(self.ui, "starting all nodes again", start).await?);
         Ok(())

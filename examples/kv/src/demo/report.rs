@@ -7,8 +7,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 use serde::Serialize;
 
-use super::check::{Checksum, Findings};
-use super::model::{Fault, Tally};
+use super::check::{Checksum, Fault, Findings};
 
 /// The results of a run.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -70,6 +69,21 @@ pub(super) struct LoadFigures {
     pub(super) seconds: f64,
     /// Acknowledged writes and successful reads per second.
     pub(super) operations_per_second: f64,
+}
+
+/// Operation counts by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Tally {
+    /// Acknowledged writes.
+    pub(super) acknowledged: u64,
+    /// Writes with an unknown outcome.
+    pub(super) unknown: u64,
+    /// Writes that were definitely not applied.
+    pub(super) refused: u64,
+    /// Successful reads.
+    pub(super) reads: u64,
+    /// Failed reads.
+    pub(super) reads_failed: u64,
 }
 
 /// One kill of a leader.
@@ -286,7 +300,7 @@ fn mebibytes(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::model::FaultKind;
+    use super::super::check::FaultKind;
     use super::*;
 
     fn kill(write_ms: f64) -> KillFigures {
@@ -381,6 +395,14 @@ mod tests {
             assert!(text.contains("FAILED"), "{text}");
             assert_eq!(serde_json::to_value(&report).unwrap()["ok"], false);
         }
+    }
+
+    #[test]
+    fn write_in_doubt_fails_the_report() {
+        let mut report = passing_report();
+        report.load.tally.unknown = 1;
+        report.conclude();
+        assert!(!report.ok);
     }
 
     #[test]

@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Status};
 
-use super::{Load, Serving, SharedModel};
+use super::{Load, Serving, SharedWritten};
 use crate::client::{Client, ClientOptions, Command, Response};
-use crate::demo::check::{Expected, Findings};
+use crate::demo::check::{Expected, FaultKind, Findings};
 use crate::demo::import::{Import, SharedImported};
-use crate::demo::model::{FaultKind, Tally};
+use crate::demo::report::Tally;
 use crate::proto::failure::Kind;
 use crate::proto::kv_server::{Kv, KvServer};
 use crate::proto::*;
@@ -202,9 +202,10 @@ async fn run(fault: Fault) -> RunResult {
     tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(service, incoming));
 
     let client = Client::new(vec![address.clone()], ClientOptions::default());
-    let (model, imported, serving) = (SharedModel::default(), SharedImported::default(), Serving::default());
+    let (written, imported, serving) =
+        (SharedWritten::default(), SharedImported::default(), Serving::default());
     serving.add(&address);
-    let load = Load::start(4, &client, &serving, &model, 1);
+    let load = Load::start(4, &client, &serving, &written, 1);
     let batches = (0..50).map(|batch| (0..4).map(|line| (format!("{batch}/{line}"), vec![batch])).collect());
     let import = Import::start(batches.collect(), &client, &imported);
     let figures = import.finish((0, Duration::ZERO)).await.unwrap();
@@ -218,13 +219,13 @@ async fn run(fault: Fault) -> RunResult {
     let batches_resent = figures.batches_resent;
     let figures = load.stop().await.unwrap();
 
-    let (model, imported) = (model.lock(), imported.lock());
+    let (written, imported) = (written.lock(), imported.lock());
     let contents = server.state.lock().unwrap().values.clone();
     RunResult {
         tally: figures.tally,
         unknown_retried: client.unknown_attempts() + batches_resent,
-        faults: model.faults().iter().map(|fault| fault.kind).collect(),
-        contents: Expected { imported: &imported, model: &model }.check_contents(&contents),
+        faults: written.faults().iter().map(|fault| fault.kind).collect(),
+        contents: Expected { imported: &imported, written: &written }.check_contents(&contents),
     }
 }
 
