@@ -1,10 +1,19 @@
-//! Group commit: on a slow log, a leader holds new writes until the callers of its previous batch have written
-//! again, which usually lets the log idle for less than one fsync. Callers are only counted, not identified.
+//! Group commit: a leader delays new writes, so that callers who write in a loop share one fsync.
 //!
-//! Otherwise the first caller to return would begin an fsync alone, and all others would wait for two. Writes that
-//! arrive at other times, such as independent ones, only lose by a hold. If they are common, the leader backs off.
+//! Suppose that eight callers get their responses together, and each writes again. The first write would
+//! begin an fsync alone, and the other seven would wait for that fsync and then for their own. So on a slow
+//! log, the leader submits nothing until as many callers have returned as its previous batch had. This
+//! *batching delay* usually lets the log idle for less than one fsync. Callers are only counted, not
+//! identified.
 //!
-//! On a fast log, the work of the followers and the callers can take longer than the fsync. [`Trials`] decide whether to wait for it.
+//! The leader delays writes if an fsync takes from 0.5 ms to about a heartbeat interval, and after batches of
+//! up to 128 KiB. It never delays a forwarded write, or those of a group on a host. Some loads only lose by
+//! the delay: independent arrivals, a round trip as long as an fsync, or forwarded writes, which keep the log
+//! busy. Their delays begin before the commit or time out, which is a *miss*, and repeated misses pause group
+//! commit.
+//!
+//! On a fast log, the followers and the callers can take longer than the fsync. [`Trials`] decides whether to
+//! wait for them.
 
 mod trials;
 

@@ -1,8 +1,11 @@
 //! After how long a log write counts as stalled.
 //!
-//! A stalled node neither leads nor supports a leader, so that faster nodes take over. There may be none, as when
-//! thousands of groups start on each disk. So a write may take twice as long as those of the latest election did,
-//! until appends are faster again.
+//! A node with a stalled write neither leads nor supports a leader, so that faster nodes take over. But all
+//! disks may be that slow, as when thousands of groups start on each. With fsyncs of 6 s and a stall timeout
+//! of 5 s, each new leader would step down, and nothing would commit.
+//!
+//! So a slow write during an election raises the node's timeout to twice the time of that write, and at most
+//! 64-fold. Each faster append lowers it again.
 
 use std::time::{Duration, Instant};
 

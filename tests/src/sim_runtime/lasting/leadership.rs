@@ -1,5 +1,6 @@
-//! The oracle for leadership while writes are owed: it settles within the recovery time and not on a stuck node, and only a priority
-//! deposes a leader that can serve.
+//! The oracle for leadership, while writes must succeed. Leadership settles within the recovery time, and not
+//! on a stuck node. Only a higher priority deposes a leader that can serve. A leader with a very slow store
+//! hands over within eight stall timeouts plus twelve calls of that store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -4,7 +4,8 @@
 //!   span the required zones;
 //! - otherwise reads do, unless a leader was lost.
 //!
-//! Every node's log and memory stay bounded. Even without such a quorum, every call gets a response.
+//! Under a healthy leader, half the writes succeed. Every node's log and memory stay bounded. Even without
+//! such a quorum, every call gets a response.
 //!
 //! A run that misses the recovery time continues, and [`Recovery`] judges it. A full voter whose commits are late but advance
 //! may keep leading, so that time counts from its latest commit.

@@ -74,7 +74,8 @@ impl<C: TypeConfig> Engine<C> {
         let last = self.snapshots().last.index;
         let mut by_entries = last.saturating_sub(self.config().tuning.log_hold_entries_max);
         if self.snapshots().is_on_demand() {
-            // Flushes continue during a transfer. Entries that are smaller than the snapshot are cheaper to send.
+            // Flushes continue during a transfer. So the limit on entries applies only once they are larger
+            // than the latest snapshot: until then they are cheaper to send.
             by_entries = by_entries.min(self.log().sizes().start_of(self.snapshots().size_bytes, last));
         }
         // Unapplied entries cannot be purged, so peers get what those leave of the limit.

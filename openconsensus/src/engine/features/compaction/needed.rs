@@ -1,15 +1,18 @@
-//! Which entries other members still need. A node holds them, within the [limits](super::hold), to spare those
-//! members a snapshot.
+//! Which entries other members still need.
 //!
-//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader reports to the
-//! voters which part of its log it keeps, and they keep that part too. For example,
-//! node 3 stops at entry 500, and leader 1 reports "after 500". Node 2 then purges no further, and can catch
-//! node 3 up when node 1 restarts in turn.
+//! A member whose next entry is purged needs a whole snapshot, even after a short restart. So a node retains
+//! such entries, within the [limits](super::hold).
 //!
-//! A new leader cannot tell a member that has just stopped from one that needs a snapshot anyway. So a leader that has
-//! given a member up keeps repeating its withdrawal, and its successor then starts no new allowance.
+//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader
+//! reports to the voters which part of its log it retains, and they retain that part too. For example, node 3
+//! stops at entry 500, and leader 1 reports "after 500". Node 2 then purges no further, and can catch node 3
+//! up when node 1 restarts in turn. The leader withdraws its report once that is no longer needed. A report
+//! also expires, because the withdrawal may be lost.
 //!
-//! A report expires, because its withdrawal may be lost.
+//! A new leader cannot tell a member that has just stopped from one that needs a snapshot anyway. So a leader
+//! that has stopped retaining entries for a member keeps repeating its withdrawal, and its successor retains
+//! none either. The successor starts anew only if it has had no recent report, as after a crash in a quiesced
+//! group.
 
 use std::time::Instant;
 
@@ -149,9 +152,11 @@ impl<C: TypeConfig> Engine<C> {
         (of_live_peers, of_all)
     }
 
-    /// Whether `peer` may use more than spare space. On a host, one whose state machine hangs counts as absent: its
-    /// groups would hold the shared allowance for good, and starve the snapshots that replace it. A shorter stall must not
-    /// count: if one follows each install, as with a cold cache, the peer would never catch up.
+    /// Whether `peer` counts as present, and so may use more than spare space. It is absent after two maximum
+    /// election timeouts of silence, or the stall timeout if it was catching up. On a host, it is also absent
+    /// once its `apply` has hung for `snapshot_install_timeout_ms`: its groups would otherwise use up the
+    /// host's limit for good, and leave no log for the nodes that replace it. A shorter stall must not count:
+    /// if one follows each install, as with a cold cache, the peer would never catch up.
     fn is_live(&self, now: Instant, peer: &Progress) -> bool {
         let hangs = peer.report.map(|it| it.report.health).is_some_and(|health| {
             health.fault == Some(HealthFault::ApplyStalled)
@@ -172,7 +177,8 @@ impl<C: TypeConfig> Engine<C> {
         0 < self.config().tuning.log_hold_entries_max && !self.is_witness()
     }
 
-    /// The end of an absent member's log, unless the entries after it exceed a limit.
+    /// The end of an absent member's log, unless the entries after it exceed a limit, or are larger than the
+    /// snapshot that the member would get instead.
     fn needed_by_absent(&self, now: Instant, id: C::NodeId, peer: &Progress) -> Option<Index> {
         let (snapshot, needed) = (self.snapshots().last.index, &self.compaction.needed);
         let end = match peer.matched() {
@@ -191,8 +197,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The size of the snapshot that a peer whose log ends at `end` would get.
     ///
-    /// Without regular snapshots, only a build could measure it. So this estimate errs on the large side: any
-    /// earlier entry may have added its size, and an import may have added more.
+    /// If the state is stored once, or its snapshots report no size, only a build could measure it. So this
+    /// estimate errs on the large side: any earlier entry may have added its size, and an import may have
+    /// added more. It is at least `log_hold_bytes_max`, or 1 GiB by default.
     fn state_bytes(&self, end: Index) -> u64 {
         let measured = self.snapshots().size_bytes;
         if !self.snapshots().is_on_demand() && 0 < measured {

@@ -258,8 +258,9 @@ impl<I: Copy + Ord> Situation<'_, I> {
             .or_else(|| Some(Decision::StepDown(trouble, Some(*overdue.first()?))))
     }
 
-    /// A transfer would need the links that carry no entries, so the leader steps down. Only leading shows
-    /// whether the links of its successor carry entries any better.
+    /// Replaces a leader that cannot commit. A transfer would need the links that carry no entries, so the
+    /// leader steps down. If it sees a successor that can win, it asks for no trial election: links may carry
+    /// pre-votes and heartbeats but no entries, and only a leader sends entries.
     fn replace_stuck_leader(&self, trouble: Trouble) -> Decision<I> {
         if self.troubles.contains(&Trouble::Witness) {
             let ready = ranked(self.voters, |_, peer| {

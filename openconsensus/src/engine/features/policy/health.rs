@@ -1,9 +1,17 @@
 //! Health: how a node judges itself, and how its leader learns of that.
 //!
-//! A node is slow if its entries wait long between commit and apply, see [`apply_delay`], or if its peers
-//! have a clearly higher [`speed`]. Each follower [`report`]s that to the leader, which adds what it sees of
-//! the follower's link and log. The result is that peer's [condition](crate::engine::features::condition), on which
-//! the policy, membership changes and the zone rule all rest.
+//! Heartbeats do not show a sick node: one whose `apply` hangs still responds to them, and would stop all
+//! writes as leader. Nor does its lag in entries, which means nothing without the write rate, and of which
+//! the leader has only a stale view.
+//!
+//! So each node measures its own time from commit to apply, the [`apply_delay`], which covers a slow disk and
+//! a slow or stuck state machine. That time misses a backlog that has just arrived, see
+//! [`catch_up`](crate::engine::features::catch_up), and a slow store that load control hides, see [`speed`].
+//! Under a custom driver, an engine has neither load control nor measured speeds.
+//!
+//! Each follower [`report`]s its health to the leader, which adds what it sees of the follower's link and
+//! log. The result is that peer's [condition](crate::engine::features::condition), on which the policy,
+//! membership changes and the zone rule all rest.
 
 pub(super) mod apply_delay;
 mod latency;

@@ -1,9 +1,13 @@
 //! Election priority: when a leader transfers leadership to a voter with a higher
 //! [`TypeConfig::election_priority`].
 //!
-//! Elections ignore priorities. Afterwards, a voter that outranks the leader waits through a [`probation`] and requests a
-//! leadership transfer. A voter can look healthy and still fail as leader, and it forgets its failures when it crashes. So every node
-//! records which voters have lost leadership, and as leader ignores their requests for a back-off period.
+//! A preferred voter can look healthy and still fail as leader. Suppose that it crashes whenever it has led
+//! for ten seconds. If it took over after each restart, each crash would interrupt the writes.
+//!
+//! So elections ignore priorities. Afterwards, a voter that outranks the leader waits through a [`probation`]
+//! and requests a transfer. The voter asks, because only it can test whether it reaches a quorum. It forgets
+//! its failures when it crashes, so every node records which voters have lost leadership, and as leader
+//! ignores their requests for a back-off period.
 //!
 //! A granted request is an ordinary transfer, so safety does not depend on priorities.
 

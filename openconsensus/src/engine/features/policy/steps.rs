@@ -169,8 +169,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether this node accepts no entries, and so must not count towards the quorum or zones of `claimant`. A
-    /// leader never pauses appends.
+    /// Whether this node ignores the trial election of `claimant`. If its disk is stalled, or its unapplied
+    /// log is at the limit, it would accept no entries from the new leader, and so must not count towards a
+    /// quorum or zone. A leader never pauses appends.
     ///
     /// A witness looks for a full voter to lead, so a node that has moved ignores it too. Two such nodes would otherwise
     /// pass leadership to each other.

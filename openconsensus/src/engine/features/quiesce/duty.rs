@@ -13,9 +13,12 @@
 //! * `Commit`: after two maximum election timeouts without client requests, it repeats the quiesce request,
 //!   which carries the commit index.
 //! * `Probe`: after a maximum election timeout, it sends the unresponsive member a heartbeat, and wakes the
-//!   group if that member responds.
+//!   group if that member responds. A leader may quiesce without such a member, or one dead host would keep
+//!   thousands of groups awake. The member may be unable to contact the leader when it returns: a new learner
+//!   knows no addresses.
 //! * `Nothing` needs no timer. It also covers unresponsive members on hosts that are down, because the driver
-//!   wakes the leader when such a host returns.
+//!   wakes the leader when such a host returns. One leader on each host keeps probing, in case that host
+//!   returns but sends no heartbeat.
 
 use std::time::{Duration, Instant};
 
