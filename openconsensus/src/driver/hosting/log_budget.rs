@@ -1,4 +1,8 @@
-//! `LogBudget`: keeps the logs of a host's groups within its disk. Those with the most log for the cost of a snapshot compact first.
+//! `LogBudget`: keeps the logs of a host's groups within its disk.
+//!
+//! Each group compacts by its own settings, which by default allow 384 MiB of log. A thousand groups could so
+//! fill a disk although none is due for a snapshot. Once their sum exceeds the budget, the host has some of
+//! them compact: first those that free the most log per byte of snapshot.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +54,7 @@ impl LogBudget {
         }
     }
 
-    /// What the logs may take without a gauge, besides as much as the snapshots.
+    /// What the logs may take if the free space is unknown. The size of the snapshots is added to that.
     pub(crate) fn allowance(config: &ValidConfig) -> u64 {
         let of_node = config.snapshot_after_bytes.unwrap_or(0).saturating_add(config.tuning.log_keep_bytes);
         of_node.saturating_mul(NODES_WITHOUT_GAUGE)

@@ -27,8 +27,9 @@ const PEERS_MAX: usize = 4096;
 /// the report while the failure lasts.
 pub(in crate::driver) const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
-/// The fault in the heartbeats of a host on which a node works off a backlog. Its other groups would wait behind that, which their
-/// leaders cannot see while they are idle. It only orders the targets of a hand-over.
+/// The fault that a host's heartbeats report while one of its nodes works off a backlog. The writes of its
+/// other groups would wait for that backlog, and idle leaders cannot see it. It only makes the host a worse
+/// target for a hand-over.
 pub(crate) const BACKLOG: HealthFault = HealthFault::ApplySlow;
 
 /// The relation of a local replica to another host.

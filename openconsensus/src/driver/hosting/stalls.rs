@@ -1,8 +1,13 @@
-//! `Stalls`: tells a stall of what the groups of a host share from one of a single group.
+//! `Stalls`: tells a stall of a host's shared log or database from that of a single group.
 //!
-//! One group's stalled call makes the host suspect that kind of store. If any other such call returns, the fault is that group's own.
-//! If another group's call does not return either, it is the host's. The host causes a few calls to find out, because
-//! those in flight may have stalls of their own.
+//! Suppose that the host's disk hangs. A busy group notices, but a quiesced leader makes no store call, and
+//! would stay until its next write has stalled too. Moving all leaders at the first stall would be wrong if
+//! only that group's `apply` hangs.
+//!
+//! So one group's stalled call makes the host *suspect* that kind of store. If any other such call returns,
+//! the fault is that group's own. If another group's call does not return either, the stall is *confirmed* as
+//! the host's. The host causes a few calls, its *probes*, to find out, because those in flight may have
+//! stalls of their own.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -94,8 +99,9 @@ impl Stalls {
 
     /// Confirms a suspicion once another group has waited for `patience`, also after a probe.
     ///
-    /// A probe of `apply` makes the reads of its group wait, and one long command stalls all hosts alike. So that probe gives the peers time to
-    /// report, and is made only if the host `has_healthy_peer`.
+    /// A probe of `apply` makes the reads of its group wait, and one long command stalls all hosts alike. So
+    /// that probe first waits for `patience`, in which the other hosts can report their stalls, and is made
+    /// only if the host `has_healthy_peer`.
     pub(crate) fn tick(
         &self,
         now: Instant,

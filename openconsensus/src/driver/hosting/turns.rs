@@ -1,4 +1,9 @@
-//! `Turns`: divides an amount of something among the groups of a host, which take turns once it is used up.
+//! `Turns`: a fair queue for a limited resource of a host, such as snapshot builds or the bytes in flight to
+//! a peer.
+//!
+//! If a thousand groups need the resource at once, one with a long backlog must not keep the others waiting.
+//! So a lone user gets all that it wants, up to the total, but while others wait each gets one *turn* and
+//! queues again.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -17,11 +22,11 @@ pub(crate) struct Demand {
 /// How much of the total a user may take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// It goes first, and may exceed the total by 1.
+    /// It goes first, and may exceed the total by one unit.
     Critical,
     #[default]
     Ordinary,
-    /// It holds its grant for long. Such users together leave 1 to the others.
+    /// It holds its grant for long. Such users together leave one unit to the others.
     Long,
 }
 

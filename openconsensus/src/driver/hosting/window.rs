@@ -1,6 +1,8 @@
 //! `Window`: the committed entries that all groups of a host have in flight to one peer host.
 //!
-//! Those entries queue on the peer's link and disk, where they delay every group. So the window is no larger than the distance requires.
+//! When a host returns, a thousand groups may catch it up at once. With a window each, their entries would
+//! queue on the peer's link and disk, and delay the new writes of every group. So they share one window,
+//! which is no larger than the round trip requires.
 
 use std::task::Waker;
 use std::time::Duration;

@@ -33,23 +33,24 @@ const FSYNC_MIN: Duration = Duration::from_micros(500);
 /// The fsyncs of a fast log.
 const FAST: Range<Duration> = Duration::from_micros(100)..Duration::from_millis(2);
 
-/// A long hold may last as long as if an fsync took this time.
+/// During an experiment with long delays, the leader times its delay as if an fsync took at least this long.
 const LONG_HOLD_FSYNC: Duration = Duration::from_millis(4);
 
 /// The time of a larger batch depends on its size, so the log should not idle.
 const BYTES_MAX: u64 = 128 << 10;
 
-/// Callers that are out of step need up to three holds to join one batch.
+/// This many misses pause group commit. Callers that are out of step need up to three delays to join one
+/// batch.
 const MISSES_MAX: u32 = 4;
 
 /// The pause after that many misses grows by this factor, and is halved by each hit.
 const BACKOFF_FACTOR: u32 = 16;
 
-/// In fsyncs. It keeps the writes that are held in vain below one in a hundred.
+/// The longest pause, in fsyncs. It keeps the writes that are delayed in vain below one in a hundred.
 const BACKOFF_MAX: u32 = 1024;
 
-/// Failed calls delay commits, which puts callers out of step for no lasting reason. So a pause that begins within this time
-/// of one lasts no longer.
+/// A failed network call delays commits, which puts callers out of step only briefly. So a pause that begins
+/// within this time of such a failure lasts at most this long.
 const DISTURBANCE: Duration = Duration::from_secs(1);
 
 pub(super) struct GroupCommit {
@@ -78,7 +79,7 @@ impl GroupCommit {
         }
     }
 
-    /// Counts a batch. Returns the time of an fsync by which to limit the next hold, if there may be one.
+    /// Counts a batch. Returns the time of an fsync by which to limit the next delay, if there may be one.
     fn on_submitted(&mut self, now: Instant, callers: u64, fsync: Duration) -> Option<Duration> {
         let held_long = self.trials.holds_long();
         self.trials.on_submitted(now, callers, FAST.contains(&fsync));
@@ -97,7 +98,7 @@ impl GroupCommit {
 
     fn on_hit(&mut self) {
         self.misses = self.misses.saturating_sub(1);
-        // A long hold does not show that a shorter one would have been a hit.
+        // A long delay does not show that a shorter one would have been a hit.
         if !self.trials.holds_long() {
             self.backoff = self.backoff.div_ceil(2);
         }
@@ -127,13 +128,15 @@ struct Batch {
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// Ends a trial if long holds would speed up some writes at the cost of others. Call it before submitting those of `responders`.
+    /// Ends an experiment if long delays would speed up some writes at the cost of others. Call it before
+    /// submitting those of `responders`.
     #[inline]
     pub(super) fn end_unfair_trial(&mut self, now: Instant, responders: &[Responder<C>]) {
         let Some(state) = self.group_commit.as_deref_mut().filter(|state| state.trials.holds_long()) else {
             return;
         };
-        // A forwarded write is never held, so the batch would wait for the hold and then for that write's fsync.
+        // A forwarded write is never delayed, so the batch would wait for the delay and then for that write's
+        // fsync.
         let has_other_entries = state.last != self.engine.last().index;
         // A caller that returns at the commit would wait for the apply after all.
         if has_other_entries || responders.iter().any(Responder::awaits_commit) {
@@ -152,7 +155,7 @@ impl<C: TypeConfig> Replica<C> {
         let state = self.group_commit.get_or_insert_with(|| GroupCommit::new(now).into());
         state.last = self.engine.last().index;
         let Some(fsync) = state.on_submitted(now, callers, fsync) else { return };
-        // A longer call may have been a stall, which must not prolong the next hold.
+        // A longer fsync may have been a stall, which must not prolong the next delay.
         let fsync = fsync.min(Duration::from_millis(self.engine.config().heartbeat_interval_ms()) / 2);
         state.previous = (self.shared.writes.in_flight() <= BYTES_MAX).then(|| Batch {
             callers,
@@ -187,7 +190,7 @@ impl<C: TypeConfig> Replica<C> {
         if !has_expired && batch.uncommitted.is_some() && state.trials.are_callers_in_step() {
             // The signal can outlive the writes that raised it.
             if !self.shared.writes.is_empty() {
-                // This write is independent of the callers, so a hold would only delay it.
+                // This write is independent of the callers, so it would only lose by a delay.
                 state.trials.back_off(now);
                 state.previous = None;
             }
@@ -211,7 +214,7 @@ impl<C: TypeConfig> Replica<C> {
         false
     }
 
-    /// When the hold expires, if there is one.
+    /// When the batching delay times out, if writes are waiting for it.
     #[inline]
     pub(super) fn hold_deadline(&self) -> Option<Instant> {
         self.group_commit

@@ -1,8 +1,9 @@
 //! Tracks a state machine that works off a backlog, as after a join, a restart or a partition.
 //!
-//! Such a node has the log long before it could serve. Its leader should neither promote it nor transfer leadership to it yet, and
-//! the node should not report the backlog as a fault. Both wait only while the backlog shrinks: under a load that keeps every state
-//! machine busy, it never does.
+//! Such a node may receive the log in a second, and need a minute to apply it. If it became leader meanwhile,
+//! writes would stop for that minute. So its leader should neither promote it nor transfer leadership to it
+//! yet, and the node should not report the backlog as a fault. Both wait only while the backlog shrinks:
+//! under a load that keeps every state machine busy, it never does.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +11,8 @@ use crate::config::ValidConfig;
 use crate::monitoring::health::NodeHealth;
 use crate::types::Index;
 
-/// A backlog shrinks if the state machine gains a tenth of what it applies. So a wait for it takes at most ten times as long as
-/// the backlog alone would.
+/// A backlog counts as shrinking if it falls by at least a tenth of the entries that are applied meanwhile.
+/// So a wait for it takes at most ten times as long as the backlog alone would.
 const GAIN_DIVISOR: u64 = 10;
 
 /// In maximum election timeouts.

@@ -78,7 +78,7 @@ impl<C: TypeConfig> View<'_, C> {
         self.log.membership().all_voters().filter_map(|id| Some((id, self.condition(id)?))).collect()
     }
 
-    /// Whether every other full voter has just had more than half the apply `delay` too. Equal
+    /// Whether every other full voter has recently had an apply delay of more than half this `delay`. Equal
     /// nodes finish one backlog at slightly different times, and the first then reports no delay.
     pub(in crate::engine) fn shares_delay(self, delay: Duration) -> bool {
         let had_it = |peer: &Progress| peer.report.is_some_and(|it| self.now + delay / 2 < it.delayed_until);

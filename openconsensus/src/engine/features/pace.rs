@@ -1,4 +1,7 @@
 //! Whether a peer acknowledges entries as fast as the leader appends them.
+//!
+//! Under load, a distant peer always lacks the entries that are in flight to it. By its lag alone, it might
+//! never count as caught up, and so never be promoted. So the leader times its acknowledgements instead.
 
 use std::time::Instant;
 

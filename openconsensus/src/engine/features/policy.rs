@@ -1,8 +1,9 @@
 //! The leadership policy: who should lead. It cannot affect Raft's safety.
 //!
 //! A leader that cannot serve blocks the cluster, because its heartbeats keep the followers from electing
-//! another (thesis 6.2). So each node measures its [`health`], and a leader with [`troubles`] looks for a
-//! better voter. A voter with a higher [`priority`] may also ask for leadership.
+//! another (thesis 6.2). For example, its state machine hangs: in plain Raft it stays leader, and its writes
+//! get no response. So each node measures its [`health`], and a leader with [`troubles`] looks for a better
+//! voter. A voter with a higher [`priority`] may also ask for leadership.
 //!
 //! [`Policy`] makes these decisions. It reads a [`NodeView`], which has only shared references, and returns
 //! [`Action`]s, which the [protocol](crate::engine::protocol::boundary) executes. Each is safe at any time.
@@ -154,7 +155,8 @@ impl<C: TypeConfig> Policy<C> {
         self.trial = None;
     }
 
-    /// The writes that a failed transfer has held get a turn before the leader tries again by itself.
+    /// Postpones the leader's own next transfer, so that the writes which the failed one has held can
+    /// proceed.
     pub(in crate::engine) fn on_transfer_failed(&mut self, now: Instant, config: &ValidConfig) {
         if let Some(tenure) = &mut self.tenure {
             tenure.transfer_not_before = Some(now + millis(config.election_timeout_ms_max()));

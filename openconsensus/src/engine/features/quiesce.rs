@@ -1,8 +1,9 @@
 //! Quiescence: an idle group sends no heartbeats, and relies on those between its hosts.
 //!
-//! An idle leader sends a quiesce request ([`Quiesce::Request`]) instead of a heartbeat. A follower with the same log
-//! accepts it and stops expecting heartbeats. The leader quiesces once each peer has accepted or is unresponsive. The
-//! driver then monitors the hosts in [`relies_on`](crate::engine::Engine::relies_on).
+//! With thousands of groups on a host, their heartbeats alone would swamp it. So an idle leader sends a
+//! quiesce request ([`Quiesce::Request`]) instead of a heartbeat. A follower with the same log accepts it and
+//! stops expecting heartbeats. The leader quiesces once each peer has accepted or is unresponsive. The driver
+//! then monitors the hosts in [`relies_on`](crate::engine::Engine::relies_on).
 //!
 //! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. With leases, a lease
 //! read wakes the node. So does any other request, and a change of its term or role. A node that wakes for a local

@@ -1,7 +1,8 @@
 //! The leader's gate for schema versions: it holds local and forwarded requests until the driver has asked the nodes concerned.
 //!
-//! A verdict and its append happen in one step. So if a command of a new version races with the join of an old node,
-//! the check of the second finds the first in the log.
+//! A command of a new version would stop a member that cannot apply it. The decision and its append happen in
+//! one step. So if a command of a new version races with the join of an old node, the check of the second
+//! finds the first in the log.
 
 pub(crate) mod rules;
 

@@ -13,16 +13,18 @@ use crate::store_faults::BuildFault;
 /// More writes than any log retains.
 const MISSED_WRITES: usize = 45;
 
-/// The held log takes this many writes, so they do not outdate the snapshot.
+/// The writes during the catch-up. They fit the retained log, so the member needs no second snapshot.
 const LATER_WRITES: u32 = 8;
 
-/// The longest build, in stall timeouts. A leader takes an `apply` that waits for six as hung.
+/// The longest build, in stall timeouts. After six, a leader counts an `apply` that waits for a build as
+/// hung.
 const BUILD_TIMEOUTS_MAX: u64 = 4;
 
 /// After a voter has declined a transfer, its leader waits for this many stall timeouts.
 const DECLINE_TIMEOUTS: u64 = 6;
 
-/// Runs on a converged group. Returns whether that has a member that it can spare.
+/// Runs on a converged group. Returns false, and does nothing, if it has no member without which writes
+/// continue.
 ///
 /// # Panics
 ///

@@ -1,4 +1,5 @@
-//! The oracle for clients that cannot choose their node: each full member of a quorum that owes writes serves its own.
+//! The oracle for clients that cannot choose their node. While a healthy quorum must commit writes, each of
+//! its members, except a witness, must serve the reads and writes that are sent to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use super::probes::Probes;
 use super::promise::{Owed, View};
 use crate::sim_runtime::hosts::lock;
 
-/// Since when each node has owed service.
+/// Since when each node has had to serve.
 #[derive(Default)]
 pub(super) struct Clients(BTreeMap<u64, Duration>);
 
@@ -22,7 +23,7 @@ impl Clients {
                 if recovery_max + super::TICK < outage {
                     view.miss("every node serves", format_args!("no {what} on node {id} for {outage:?}"));
                 }
-                // The other load may have passed this node over.
+                // The random load may have sent this node nothing.
                 let is_called =
                     lock(&probes.seen).pending.values().any(|it| (it.node, it.what) == (id, what));
                 if recovery_max / 2 < outage && !is_called {
@@ -33,8 +34,8 @@ impl Clients {
     }
 }
 
-/// A leader that is in contact with a quorum may stay, although it is slow or has a faulty link to node `id`.
-/// One that can only call a quorum, or only be called, is no excuse.
+/// Whether node `id` must serve now. It need not if the leader is sick or has a faulty link to it, because
+/// such a leader may stay while it has contact with a quorum. That contact must work in both directions.
 fn must_serve(view: &View<'_>, id: u64) -> bool {
     let is_excused = view.leader.as_ref().is_some_and(|leader| {
         let is_in_contact = |peer| view.nodes.contains_key(&peer) && !view.faults.is_cut(leader.id, peer);

@@ -1,4 +1,5 @@
-//! The oracle for a leader's `health()` while writes are owed: it names each sick node with its fault, and no healthy node.
+//! The oracle for a leader's `health()` while writes must succeed: it names each sick node with its fault,
+//! and no healthy node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::network::BACKLOG_MAX;
 use crate::sim_runtime::campaign::{Group, LARGE_BYTES, RankedKv, Site};
 use crate::verdict::FaultCount;
 
-/// How often faults are drawn until they leave something to promise.
+/// How often faults are drawn at most, until they leave a quorum that must serve.
 const DRAWS_MAX: usize = 20;
 
 /// The largest batch on a link: two groups may each have ten commands in flight, plus headers.
@@ -130,7 +130,7 @@ impl Faults {
         faults
     }
 
-    /// The most that a healthy, connected quorum owes, if there is one.
+    /// What the best healthy, connected quorum must serve, if there is one.
     fn owed(&self, membership: &Membership<RankedKv>) -> Option<Owed> {
         let quorums = self.healthy_quorums(membership);
         quorums.iter().map(|quorum| owed_by(quorum, membership, membership.commit_zones())).max()

@@ -30,7 +30,8 @@ enum Step {
     Deleted,
     /// A zone is down, so the operator requires only one.
     Lowering,
-    /// The operator requires one zone more than those that can store an entry. The promise stays that of the old rule.
+    /// The operator requires one zone more than those that can store an entry. The oracle still expects the
+    /// progress that the old number allowed.
     Raising,
     Idle,
 }

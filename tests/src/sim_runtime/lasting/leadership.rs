@@ -75,7 +75,7 @@ impl Leaders {
         })
     }
 
-    /// Returns since when the current leader leads, if writes are owed.
+    /// Returns since when the current leader leads, if writes must succeed.
     pub(super) fn check(&mut self, view: &View<'_>) -> Option<Duration> {
         self.always_able.retain(|id| view.able.contains(id));
         self.awaits_transfer = false;

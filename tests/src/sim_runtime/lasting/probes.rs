@@ -14,8 +14,8 @@ use crate::sim_runtime::hosts::lock;
 /// Longer than any run, so that it hides no missing response.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// All nodes apply one log, which the group's oracle checks. So the calls are linearizable if each takes effect at an index that is at
-/// least that of every call which has ended before it began.
+/// All nodes apply one log, which the group's oracle checks. So the calls are linearizable if none takes
+/// effect at a lower index than a call that had ended before it began.
 pub(super) struct Probes {
     group: Group,
     site: Site,

@@ -37,7 +37,7 @@ pub(super) enum Owed {
     Writes,
 }
 
-/// What a healthy, connected `quorum` owes if its full voters are current.
+/// What a healthy, connected `quorum` must serve if its full voters are current.
 pub(super) fn owed_by(quorum: &[u64], membership: &Membership<RankedKv>, commit_zones: u32) -> Owed {
     if !membership.full_voters().any(|id| quorum.contains(&id)) {
         return Owed::Nothing;
@@ -132,7 +132,7 @@ impl Promise {
         }
     }
 
-    /// Checks every clause, and makes calls if `is_busy`.
+    /// Checks every requirement, and makes calls if `is_busy`.
     pub(super) fn tick(&mut self, faults: &Faults, is_busy: bool) {
         let (group, site) = (self.group.clone(), self.site.clone());
         let mut view = View::new(&group, &site, faults, self.commit_zones, is_busy);
@@ -184,7 +184,7 @@ impl Promise {
         }
     }
 
-    /// Whether a clause was overdue at the latest tick.
+    /// Whether a requirement was overdue at the latest tick.
     pub(super) fn is_overdue(&self) -> bool {
         self.recovery.missed_at().is_some_and(|at| self.group.world().elapsed() < at + 2 * TICK)
     }
@@ -406,7 +406,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Reports a clause that is overdue, but may still come true.
+    /// Reports a requirement that is overdue, but may still come true.
     pub(super) fn miss(&self, clause: &str, details: fmt::Arguments<'_>) {
         self.missed.get_or_init(|| self.describe(clause, details));
     }

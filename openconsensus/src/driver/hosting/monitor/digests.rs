@@ -1,4 +1,7 @@
 //! Digests of the quiesced replicas that two hosts share, which reveal where the hosts disagree.
+//!
+//! If a quiesced leader stops on a healthy host, that host's heartbeats go on, and the followers would elect
+//! no other. The README of `host` explains how the digests find that group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

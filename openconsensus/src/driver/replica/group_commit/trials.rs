@@ -1,50 +1,66 @@
-//! Decides whether a leader with a fast log uses *long holds*, which let that log idle for more than one fsync.
+//! Decides by experiment whether a leader with a fast log uses *long* batching delays, which let that log
+//! idle for more than one fsync.
 //!
-//! They save the calls and fsyncs of further batches, but keep the nodes from working at the same time. Which matters more depends on the
-//! machines and the commands. So under a steady load the leader tries them, and keeps them only while its callers write faster.
+//! Suppose that an fsync takes 0.3 ms, but that busy followers need 2 ms to commit a batch, and its callers
+//! another millisecond to write again. An ordinary delay does not wait that long, so the callers stay split
+//! into several batches, each with its own fsyncs and network calls. A long delay gathers them into one
+//! batch, but keeps leader, followers and callers from working at the same time. Which matters more depends
+//! on the machines and the commands.
 //!
-//! A trial that fails delays a few batches. Its credit and the wait after it are counted in *crowds*, the callers of its largest
-//! batch, so that it delays the same small share of the writes at any speed, also of a load that comes and goes.
+//! So under a steady load the leader measures the rate of writes, switches long delays on, and keeps them
+//! only while that rate is higher. Without this module, a fast log gets only ordinary delays, or none.
+//!
+//! An experiment keeps a balance: the callers that it has served, minus those that the earlier rate plus a
+//! minimum gain would have served. The limits of that balance, and the wait after a failure, are in *full
+//! batches*: multiples of the callers in the experiment's largest batch. So failed experiments delay the same
+//! small share of the writes at any speed, also under a load that comes and goes.
 
 use std::time::{Duration, Instant};
 
 /// The time over which the leader measures a rate.
 const WINDOW: Duration = Duration::from_millis(64);
 
-/// A longer gap between two batches is a stall or a lull, which says nothing about holds. It counts as this long.
+/// A longer gap between two batches is a stall or a lull, which says nothing about batching delays. It counts
+/// as this long.
 const GAP_MAX: Duration = Duration::from_millis(8);
 
-/// In callers per second. A lighter load has little to gain.
+/// The lowest rate for an experiment, in callers per second. A lighter load has little to gain.
 const RATE_MIN: f64 = 4000.0;
 
-/// In callers per batch, without long holds. Callers that arrive apart usually do other work between their writes, for which a quicker
-/// caller would have to wait.
+/// The smallest mean batch for an experiment, in callers. Callers that arrive in smaller batches usually do
+/// other work between their writes, and a long delay would make the quick ones wait for the slow ones.
 const BATCH_MIN: u64 = 8;
 
-/// A smaller gain is not worth the delay of the first holds.
+/// Long delays must raise the rate by this factor. A smaller gain is not worth the cost of gathering the
+/// callers.
 const GAIN_MIN: f64 = 1.03;
 
-/// A trial may fall short of that gain by this many crowds, because its first holds only gather the callers.
+/// An experiment fails once its balance is this many full batches below zero. Its first delays only gather
+/// the callers, so it begins with a loss.
 const CREDIT: f64 = 4.0;
 
-/// A trial that exceeds that gain by this many crowds has succeeded. It saves up no more, so it ends soon after the load changes.
+/// An experiment has succeeded once its balance reaches this many full batches. The balance grows no further,
+/// so that long delays end soon after the load changes.
 const SURPLUS_MAX: f64 = 32.0;
 
-/// A hold that expires makes the slowest writes slower, so it costs this many crowds.
+/// Each delay that times out lowers the balance by this many full batches, because it raises the tail latency
+/// even if the rate is good.
 const EXPIRY_PENALTY: f64 = 8.0;
 
 /// After this many consecutive batches without a miss, one batch has all callers.
 const BATCHES_IN_STEP: u32 = 3;
 
-/// After this many batches, the leader measures the rate without long holds again.
+/// After this many batches, the leader measures the rate without long delays again.
 const TRIAL_MAX: u32 = 2048;
 
-/// The wait after the first trial that fails, in crowds. It grows by the factor with each further one.
+/// How many full batches of callers must write after a failed experiment, before the next. Each further
+/// failure multiplies that by the factor.
 const BACKOFF_MIN: u64 = 256;
 const BACKOFF_FACTOR: u64 = 4;
 const BACKOFF_MAX: u64 = 65_536;
 
-/// Noise rarely ends a trial within this many batches, so the longest wait follows at once.
+/// An experiment that fails within this many batches gets the longest wait at once, because noise rarely ends
+/// one so soon.
 const CLEAR_FAILURE: u32 = 16;
 
 pub(super) struct Trials {
@@ -100,12 +116,12 @@ impl Trials {
         self.trial.is_some()
     }
 
-    /// Whether long holds have gathered all callers into one batch.
+    /// Whether long delays have gathered all callers into one batch.
     pub(super) fn are_callers_in_step(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| BATCHES_IN_STEP <= trial.batches_since_miss)
     }
 
-    /// Counts a batch. A trial begins only if the leader `may_try`.
+    /// Counts a batch. An experiment begins only if the leader `may_try`.
     pub(super) fn on_submitted(&mut self, now: Instant, callers: u64, may_try: bool) {
         let gap = (now - std::mem::replace(&mut self.submitted, now)).min(GAP_MAX);
         self.window.busy += gap;
@@ -123,7 +139,7 @@ impl Trials {
         trial.batches += 1;
         trial.crowd = trial.crowd.max(callers);
         let crowd = trial.crowd as f64;
-        // One stall of the disk must not end a trial.
+        // One stall of the disk must not end an experiment.
         trial.surplus += (callers as f64 - GAIN_MIN * self.rate * gap.as_secs_f64()).max(-crowd);
         if SURPLUS_MAX * crowd <= trial.surplus {
             (trial.surplus, self.backoff) = (SURPLUS_MAX * crowd, BACKOFF_MIN);
@@ -140,7 +156,7 @@ impl Trials {
             self.trial.take_if(|trial| !is_steady || TRIAL_MAX <= trial.batches);
             return;
         }
-        // The first may include the start of the load, and so have too low a rate.
+        // The first window may include the start of the load, and so have too low a rate.
         if self.steady_windows < 2 {
             return;
         }
@@ -164,7 +180,7 @@ impl Trials {
         }
     }
 
-    /// Ends long holds for a while.
+    /// Ends long delays for a while.
     pub(super) fn back_off(&mut self, now: Instant) {
         let Some(trial) = self.trial.take() else { return };
         if trial.batches <= CLEAR_FAILURE {

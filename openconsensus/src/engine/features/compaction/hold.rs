@@ -1,4 +1,9 @@
-//! Limits the held log: the entries that stay on disk only because a peer lags or the local state machine is slow.
+//! Limits the *retained log*: the entries that stay on disk only because a peer lags or the local state
+//! machine is slow.
+//!
+//! Suppose that a follower is down for a day, or that the local `apply` hangs. Retaining every entry would
+//! fill the disk and stop the node. So at the limit, a node purges what its peers lack, and they need a
+//! snapshot. It cannot purge entries that it has not applied, so for those it stops accepting more.
 
 use std::time::Instant;
 
@@ -32,7 +37,8 @@ pub(super) struct Hold {
 }
 
 impl Held {
-    /// The limits if the free space is unknown. Any disk must fit the retained log, so as much again counts as spare.
+    /// The limits if the free space is unknown. Any disk must fit `log_keep_bytes`, so as much again counts
+    /// as spare.
     pub(crate) fn configured(config: &ValidConfig) -> Self {
         let required = config.log_hold_bytes_max();
         let spare = config.tuning.log_hold_bytes_max.unwrap_or(config.tuning.log_keep_bytes.min(required));

@@ -1,4 +1,8 @@
-//! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a snapshot may be built.
+//! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a
+//! snapshot may be built.
+//!
+//! With the limits of a single node each, a thousand groups could fill that disk, or all build a snapshot at
+//! once.
 
 use std::time::{Duration, Instant};
 

@@ -1,11 +1,13 @@
-//! Lowers `log_keep_bytes` and `snapshot_after_bytes` on a single node whose disk has no room for both.
+//! Lowers `log_keep_bytes` and `snapshot_after_bytes` on a single node whose disk has no space for both.
+//!
+//! By default they allow 384 MiB of log, more than a disk of 256 MiB can take.
 
 use crate::engine::Engine;
 use crate::types::TypeConfig;
 
 use super::Threshold;
 
-/// The retained entries get at most this fraction (1/3) of the limit, as they do of the two defaults.
+/// `log_keep_bytes` gets at most this fraction (1/3) of the limit, as it does of the two defaults.
 const KEEP_DIVISOR: u64 = 3;
 
 impl<C: TypeConfig> Engine<C> {

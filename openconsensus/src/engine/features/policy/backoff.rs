@@ -1,8 +1,11 @@
 //! The back-off, which lets leadership settle when no voter does better.
 //!
-//! A leader's *tolerance* is how long it waits for a stalled commit or a late `apply` before it resigns. It cannot
-//! know whether its successor will do better: under overload, or with entries that no link carries, none does. So a
-//! node that leads again soon after resigning doubles its tolerance.
+//! A leader *resigns* when it gives up leadership of its own accord, and cannot know whether its successor
+//! will do better. Suppose that all links drop large messages, so that no leader can commit. Each would
+//! resign after one stall timeout, and leadership would circle at that rate for as long as the fault lasts.
+//!
+//! A leader's *tolerance* is how long it waits for a stalled commit or a late `apply` before it resigns. It
+//! starts at the stall timeout, and doubles each time that the node leads again soon after resigning.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +19,7 @@ use super::{NodeView, Policy};
 /// The tolerance doubles at most this many times: by default from 5 to 320 seconds.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// Leadership has returned soon if that took less than this many times what the node had waited before it resigned.
+/// A node leads again *soon* if it is elected within this many times the wait that preceded its resignation.
 const RETURN_FACTOR: u32 = 8;
 
 /// The back-off ends once a leader has had no trouble for this many stall timeouts. It would otherwise prolong an

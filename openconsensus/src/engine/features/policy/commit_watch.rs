@@ -1,5 +1,8 @@
-//! Measures for how long a leader's replication has made no progress. That happens if heartbeats arrive but appends are
-//! lost, or if no follower can accept the next entry.
+//! Measures for how long a leader's replication has made no progress.
+//!
+//! Check-quorum counts a heartbeat response as contact. So if a link carries heartbeats but drops large
+//! appends, or no follower can accept the next entry, the leader would stay for good and commit nothing. This
+//! watch notices that the replicated index does not advance, and reports that as a [`Trouble`].
 
 use std::time::{Duration, Instant};
 
@@ -103,7 +106,8 @@ impl<C: TypeConfig> Policy<C> {
         self.is_commit_blocked = watch.is_stalled;
     }
 
-    /// The index that counts as replicated, given the one that is durable on a quorum.
+    /// The index by which this leader's progress is judged, given the one that is durable on a quorum. It is
+    /// the end of the log while any other leader would be stuck too.
     fn reached(&self, node: &NodeView<'_, C>, matched: Index) -> Index {
         let Some(view) = node.peers() else { return matched };
         let membership = node.log.membership();

@@ -1,8 +1,8 @@
 //! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one decision.
 //!
-//! A leader gives up leadership only to a voter that may do better. If it sees none, it may be the one that
-//! is cut off. It then invites the voters that it does see to show their reach in a
-//! [trial election](super::trial_election).
+//! A leader gives up leadership only to a voter that may do better. If it sees none, it may itself be
+//! partitioned: for example, only its own link to a required zone is down. It then invites the voters that it
+//! does reach to a [trial election](super::trial_election), which shows whether they reach more members.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub(super) enum Attempt {
     None,
     /// One is in progress, or the leader is too new to begin one.
     Running,
-    /// One has just failed, and the writes that it held get a turn.
+    /// One has just failed, and the writes that it held proceed first.
     Failed,
 }
 
@@ -104,9 +104,9 @@ fn best_first<I: Copy + Ord>(mut voters: Vec<&(I, PeerStatus)>) -> Vec<I> {
     voters.into_iter().map(|(id, _)| *id).collect()
 }
 
-/// The voter to tell to campaign at once: the best that may win, or the next best after each of the
-/// `returns` of leadership. A witness qualifies only while another full voter is alive, since it could
-/// otherwise only return leadership.
+/// The voter to tell to campaign at once: the best that may win. Each of the `returns` of leadership to this
+/// node moves the choice one rank down, or two sick voters could keep choosing each other. A witness
+/// qualifies only while another full voter is alive, since it could otherwise only return leadership.
 pub(in crate::engine) fn immediate_successor<I: Copy + Ord>(
     voters: &[(I, PeerStatus)],
     returns: usize,
@@ -168,7 +168,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
             Trouble::CommitLate { .. } => self.replace_stuck_leader(trouble),
             Trouble::Witness => {
                 let mut voters = after_witness(self.voters, self.predecessor);
-                // A leader that has failed is up to date first, and may not know that its links are too slow.
+                // Prefer the voter that has not led for the longest time. The leader that has just failed is
+                // the first to have the whole log, and may not know that its links are too slow.
                 let recency = |id: &I| self.former_leaders.iter().position(|leader| leader == id);
                 let least_recent = voters.iter().map(recency).min().flatten();
                 voters.retain(|id| recency(id) == least_recent);
@@ -184,7 +185,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
                     |peer: &PeerStatus| peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay;
                 // A voter whose report has not arrived may be working on the same long command.
                 let is_better = |peer: &PeerStatus| is_faster(peer) && Some(applied) < peer.health().applied;
-                // A voter whose state is disputed declines a transfer, but serves once it is elected.
+                // A diverged voter declines a transfer, but serves once it is elected.
                 let may_serve =
                     |peer: &PeerStatus| peer.has_diverged() && peer.can_take_over() && is_better(peer);
                 let yields =
@@ -244,8 +245,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
             && (!voter.needs_snapshot() || self.voters.iter().any(|(_, peer)| peer.has_entries_for(voter)))
     }
 
-    /// Gives up leadership to a full voter that `is_better`: by a transfer, unless that would wait for its
-    /// links.
+    /// Transfers leadership to a full voter that `is_better`. If all such voters acknowledge entries late, a
+    /// transfer would wait for them, so the leader steps down instead.
     fn transfer_or_step_down(
         &self,
         trouble: Trouble,
@@ -317,8 +318,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         Decision::Invite(able.filter_map(|(id, peer)| Some((*id, purpose(peer)?))).collect())
     }
 
-    /// Gives up leadership to the claimant, if there is one: by a transfer, unless that would wait for its
-    /// log.
+    /// Transfers leadership to the claimant, if there is one. If its log lags, a transfer would wait for it,
+    /// so the leader steps down instead.
     fn accept_claim(&self, trouble: Trouble) -> Option<Decision<I>> {
         let claimant = self.claimant?;
         Some(match self.condition(claimant)?.lag {

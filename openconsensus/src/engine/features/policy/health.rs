@@ -126,7 +126,8 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// It lasts for several heartbeats, because the first ones after a partition may be as old as the partition.
+    /// Makes a backlog that appears soon count as a catch-up, and not as a fault. That lasts for several
+    /// heartbeats, because the first ones after a partition may be as old as the partition.
     pub(super) fn expect_backlog(&mut self, node: &NodeView<'_, C>) {
         self.expects_backlog_until = node.now + millis(node.config.election_timeout_ms_max());
     }

@@ -86,8 +86,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The voters that could take over at once, and that none excels, with their match indexes. Empty on a follower, during a transfer,
-    /// and while the `host_stall` may be due to a snapshot that this leader prepares for a peer.
+    /// The voters that are fittest to lead, if they could take over at once, with their match indexes. Empty
+    /// on a follower, during a transfer, and while the `host_stall` may be due to a snapshot that this leader
+    /// prepares for a peer.
     pub(crate) fn best_successors(
         &self,
         now: Instant,
@@ -128,7 +129,7 @@ impl<C: TypeConfig> Engine<C> {
         self.log().log_id_at(self.log().committed()).unwrap_or_default()
     }
 
-    /// Asks the policy whether this node should go on leading. `claimant` has just accepted an invitation.
+    /// Asks the policy whether this node should go on leading. `claimant` has just passed a trial election.
     pub(in crate::engine) fn reconsider(&mut self, now: Instant, claimant: Option<C::NodeId>) {
         let has_quorum_contact = self.has_quorum_contact(now);
         let (policy, node) = self.lend_policy(now);
@@ -222,7 +223,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Sets the timer of a quiesced follower that may have news.
+    /// Sets the timer of a quiesced follower that may have a change of health to report.
     #[inline]
     pub(in crate::engine) fn schedule_report(&mut self, now: Instant) {
         if !self.timers.is_set(Timer::Tick) && self.policy.may_have_news(now, self.log()) {

@@ -1,7 +1,12 @@
 //! How a follower shows that it could lead, without disturbing the leader.
 //!
-//! It runs a trial election: an fsync, followed by a round trip to the other members.
-//! If enough members respond in time, the follower claims leadership, and the leader decides.
+//! A leader cannot see the links between its followers. Suppose that node 2 of five has the highest priority,
+//! but reaches only the leader. A transfer to it would depose a working leader, and node 2 would then lose
+//! the election.
+//!
+//! So it first runs a *trial election*, which changes no term: an fsync, followed by a round trip to the
+//! other members. If enough of them respond in time, it becomes a *claimant*: it asks for leadership, and the
+//! leader decides.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -62,8 +67,8 @@ impl<C: TypeConfig> Policy<C> {
         Action::StartTrial(members)
     }
 
-    /// Restarts the time of an invited voter's trial after its fsync. The leader is stuck, and with pre-vote a real
-    /// election succeeds on disks of any speed.
+    /// Restarts the deadline of an invited voter's trial election after its fsync. The leader is stuck, and
+    /// with pre-vote a real election succeeds on disks of any speed.
     #[cold]
     pub(in crate::engine) fn on_hard_state_saved(&mut self, now: Instant, config: &ValidConfig) {
         if let Some(trial) =

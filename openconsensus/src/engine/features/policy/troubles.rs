@@ -16,7 +16,7 @@ const INVITATION_TIMEOUTS: u64 = 2;
 const DECLINE_TIMEOUTS: u32 = 6;
 
 impl<C: TypeConfig> Policy<C> {
-    /// Gives up leadership if another voter can do better. `claimant` has just accepted an invitation.
+    /// Gives up leadership if another voter can do better. `claimant` has just passed a trial election.
     pub(in crate::engine) fn reconsider(
         &mut self,
         node: &NodeView<'_, C>,
@@ -83,7 +83,8 @@ impl<C: TypeConfig> Policy<C> {
             Trouble::CommitLate { .. } => {
                 // The voters' disks may be as slow as its own.
                 let tolerance = tolerance.max(node.stall_timeout.current(node.config));
-                // A required zone's stalled disk excuses this leader, but the report takes two more heartbeats.
+                // If the cause is a stalled disk in a required zone, this leader should stay. The report of
+                // that stall takes two more heartbeats.
                 let heartbeats = if 1 < node.log.membership().commit_zones() { 2 } else { 0 };
                 let tolerance = tolerance + millis(heartbeats * node.config.heartbeat_interval_ms());
                 self.tenure.as_ref().is_none_or(|tenure| !tenure.commit_watch.exceeds(node, tolerance))
@@ -137,7 +138,8 @@ impl<C: TypeConfig> Policy<C> {
         };
         let (voters, predecessor) = (&view.successors(), self.predecessor());
         let returns = tenure.backoff.returns as usize;
-        // After that time, a leader that may fail again is better than none.
+        // A witness avoids recent leaders only for this long. After that, one that may fail again is better
+        // than none.
         let is_new = node.now < view.leader.since + millis(node.config.election_timeout_ms_max());
         let former_leaders = if is_new { &self.former_leaders[..] } else { &[] };
         let faster = &mut self.faster_voters(node);
@@ -203,7 +205,8 @@ impl<C: TypeConfig> Policy<C> {
             | Trouble::Outpaced(_)
             | Trouble::Paused => true,
             Trouble::Outranked => false,
-            // An invited voter has shown only its reach, and may pass leadership to a node with the same trouble.
+            // An invited voter has shown only which members it reaches, and may pass leadership to a node
+            // with the same trouble.
             _ => claimant.is_some(),
         };
         if may_not_help {

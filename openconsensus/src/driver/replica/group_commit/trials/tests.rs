@@ -1,10 +1,10 @@
-//! Tests of trials on synthetic batches.
+//! Tests of the experiments with long delays, on synthetic batches.
 
 use super::*;
 
 const CROWD: u64 = 16;
 
-/// The time between two batches without long holds.
+/// The time between two batches without long delays.
 const CYCLE: Duration = Duration::from_millis(1);
 
 /// A leader whose callers are all in each batch.
@@ -28,7 +28,7 @@ impl Leader {
         self.trials.on_submitted(self.now, CROWD, true);
     }
 
-    /// Submits batches, which long holds make `speed` times as fast. Returns how many had a long hold.
+    /// Submits batches, which long delays make `speed` times as fast. Returns how many had a long delay.
     fn submit(&mut self, batches: u32, speed: f64) -> u32 {
         let mut held = 0;
         for _ in 0..batches {

@@ -1,7 +1,8 @@
 //! Measures the time from commit to apply.
 //!
-//! While entries are unapplied, it marks the commit index with the time at short intervals. The delay is the age of the oldest mark
-//! that the state machine has not reached.
+//! The node does not time each entry. While entries are unapplied, it records a *mark* at short intervals:
+//! the commit index and the time. The delay is the age of the oldest mark that the state machine has not
+//! reached.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Estimates the fixed latency of a commit from the [speeds](super::speed) of the disks, in seconds.
+//! Estimates the fixed latency of a commit from the [speeds](super::speed) of the disks, in seconds. Load
+//! control needs it to tell a slow disk from a queue.
 
 use std::cmp::Reverse;
 use std::time::Instant;

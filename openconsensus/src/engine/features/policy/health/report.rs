@@ -1,8 +1,8 @@
 //! When a follower reports its health, and how the leader records that.
 //!
-//! An awake follower reports along with its heartbeat responses. A quiesced one gets no heartbeats, so it reports on a timer, and
-//! only while it has news. A report does not wake the group: one stalled host would otherwise wake all its groups on the healthy
-//! hosts.
+//! An awake follower reports along with its heartbeat responses. A quiesced one gets no heartbeats, so it
+//! reports on a timer, and only while it may have a change to report. A report does not wake the group: one
+//! stalled host would otherwise wake all its groups on the healthy hosts.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,8 @@ use crate::types::{Term, TypeConfig};
 /// How many times a quiesced follower reports its recovery, since reports are not acknowledged.
 const RECOVERY_REPORTS: u8 = 3;
 
-/// For at most how many stall timeouts a follower's past apply delay excuses that of its leader.
+/// A leader that applies late stays if its followers have just been as late. Their past delays count for at
+/// most this many stall timeouts.
 const EXCUSE_TIMEOUTS: u32 = 2;
 
 /// A follower's latest report.
@@ -71,7 +72,8 @@ impl ReceivedReport {
         let delayed_until = previous.map_or(until, |it| it.delayed_until.max(until));
         let unchanged = previous.filter(|it| it.report.health.applied == report.health.applied);
         let applied_since = unchanged.map_or(now, |it| it.applied_since);
-        // A late apply spoils the whole probation. An idle voter cannot show that it has recovered, so there it counts for one back-off.
+        // After a late apply, a preferred voter must apply in time for a whole probation. An idle voter
+        // cannot show that it has recovered, so without writes it waits for one back-off instead.
         let late_until = if delay_max <= millis(report.health.apply_delay_ms) {
             applied_since + backoff_period(config, 0)
         } else {
@@ -117,8 +119,8 @@ impl<C: TypeConfig> Policy<C> {
         None
     }
 
-    /// Whether a quiesced follower may have news, and so needs a timer. It has none if it has applied its
-    /// entries before the next message arrives.
+    /// Whether a quiesced follower may have a change to report, and so needs a timer. It has no change if it
+    /// has applied its entries before the next message arrives.
     #[inline]
     pub(in crate::engine) fn may_have_news(&self, now: Instant, log: &Log<C>) -> bool {
         let SentReport { refresh_at, repeats, .. } = self.sent_report;
@@ -129,7 +131,7 @@ impl<C: TypeConfig> Policy<C> {
         self.sent_report.not_before = now;
     }
 
-    /// Has a quiesced follower send its next reports even without news.
+    /// Has a quiesced follower send its next reports even without a change.
     pub(in crate::engine) fn repeat_reports(&mut self) {
         self.sent_report.repeats = RECOVERY_REPORTS;
     }

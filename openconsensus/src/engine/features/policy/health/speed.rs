@@ -1,8 +1,11 @@
 //! Compares the speed of a node's stores with that of its peers.
 //!
-//! Load control keeps a backlog short, so the backlog does not show a slow node. The time of its store calls
-//! does. A node whose calls are long asks its peers for their speed, and works out how long they would take
-//! for the same calls. Times are in seconds.
+//! Suppose that the leader's fsyncs take 1 s, and its followers' 10 ms. Load control admits fewer writes, so
+//! no backlog builds up, and the leader looks healthy while every write is slow. Only the time of its store
+//! calls shows the fault.
+//!
+//! The driver sums those calls over short *periods*. After a period of long calls, the node asks its peers
+//! for their speed, and works out how long they would take for the same calls. Times are in seconds.
 
 mod slow_leader;
 
@@ -16,22 +19,24 @@ use crate::message::Speed;
 use crate::monitoring::health::HealthFault;
 use crate::types::TypeConfig;
 
-/// A peer is clearly faster if it beats a call by both.
+/// A peer is *clearly faster* if its time for a call is shorter both by this factor and by these seconds.
 const FASTER_FACTOR: f64 = 1.75;
 const FASTER_SECONDS: f64 = 0.05;
 
-/// A store is slow once a peer was clearly faster in this many more periods than not. That many periods last
-/// a stall timeout, unless single calls take longer. A period of `apply` counts by the time that it lost.
+/// A store is slow once its score reaches this. A period raises the score if a peer was clearly faster, and
+/// otherwise lowers it. This many periods last a stall timeout, unless single calls take longer. A period of
+/// `apply` raises the score by more if it has lost more time.
 const PERIODS: u32 = 8;
 
-/// One period in which a disk keeps pace cancels this many others. Equal disks differ often, because the times
-/// of fsync have heavy tails.
+/// A period in which a disk keeps pace lowers its score by this much, or by 1 once the disk counts as slow.
+/// Equal disks differ often, because the times of fsync have heavy tails.
 const FAST_FSYNC_WEIGHT: u32 = 3;
 
-/// A healthy disk writes at least this fast. It excuses the large appends of a node that is catching up.
+/// A healthy disk writes at least this fast. The large appends of a node that is catching up get time for
+/// their size at this rate.
 const DISK_BYTES_PER_SECOND: f64 = 32e6;
 
-/// For how many stall timeouts a measurement holds. An idle node cannot show that it has recovered.
+/// For how many stall timeouts a measurement is valid. An idle node cannot show that it has recovered.
 const VALID_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +113,7 @@ struct Record {
 }
 
 impl Record {
-    /// A peer has been clearly faster for this many `periods` more.
+    /// Updates the score. `periods` is by how much it rises, or 0 if no peer was clearly faster.
     fn count(&mut self, store: Store, periods: u32) {
         let decrease = if matches!(store, Store::Log) && !self.is_slow { FAST_FSYNC_WEIGHT } else { 1 };
         self.score =
@@ -126,8 +131,9 @@ impl Speed {
         f64::from(self.call) + entries * f64::from(self.entry)
     }
 
-    /// Whether it clearly beats a call of `time`, or the `fixed` part of that. Near saturation a long fixed time
-    /// makes the calls large, and is then only a small part of each.
+    /// Whether this speed is clearly faster than a call of `apply` that took `time`, or than the `fixed` part
+    /// of that. The second test is needed near saturation, where a long fixed time makes the calls large, and
+    /// is then only a small part of each.
     fn beats_apply(self, entries: f64, time: f64, fixed: f64) -> bool {
         let saved = time - self.of_apply(entries);
         is_clearly_faster(self.of_apply(entries), time)
@@ -140,7 +146,8 @@ fn is_clearly_faster(peer_time: f64, own_time: f64) -> bool {
 }
 
 impl<C: TypeConfig> Speeds<C> {
-    /// The slower of the two, so that a peer sees a slowdown at once, and is not misled by one lucky period.
+    /// The slower of the latest period and the average, so that a peer sees a slowdown at once, and is not
+    /// misled by one lucky period.
     fn own(&self) -> Speed {
         let (latest, average) = (self.latest, self.average);
         Speed {

@@ -1,8 +1,10 @@
 //! How long a voter that outranks its leader waits before it requests leadership.
 //!
-//! It must follow the leader for a whole period, so that a voter which keeps crashing or losing its link attracts no leadership.
-//! It then runs a [trial election](crate::engine::features::policy::trial_election), and the next period begins. The leader judges its state
-//! machine, by its health reports.
+//! Suppose that the preferred voter crashes a second after each start. If it took over at once, each crash
+//! would cause an election. So it must first follow the leader without interruption for a whole period, its
+//! *probation*. It then runs a [trial election](crate::engine::features::policy::trial_election), and the
+//! next period begins. The leader also checks, by the voter's health reports, that it applies entries in
+//! time.
 //!
 //! The leader's heartbeats drive all this. A quiesced follower gets none, so it wakes when its period ends.
 

@@ -1,8 +1,9 @@
 //! When a slow leader transfers leadership: once another voter has long been much faster.
 //!
-//! Nothing moves leadership back afterwards, and the faster voter may be far from the clients. So the leader waits
-//! until a passing load would have ended, and the gain must outweigh any distance. Half an election timeout does,
-//! because that timeout should be ten round trips.
+//! A leader whose fsyncs take 1 s is not stuck, so it would stay, and every write would take that long. But
+//! nothing moves leadership back after a transfer, and the faster voter may be far from the clients. So the
+//! leader waits until a passing load would have ended, and the gain must outweigh any distance. Half an
+//! election timeout per write does, because that timeout should be ten round trips.
 
 use std::time::Duration;
 
