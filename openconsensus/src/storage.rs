@@ -151,9 +151,10 @@ pub trait RaftLogStorage<C: TypeConfig>: MaybeSend + 'static {
 
     /// A gauge of the free space on this store's disk, from which the node derives the log's
     /// [share](crate::guide::sizing#disk) and the default of
-    /// [`log_hold_bytes_max`](crate::Tuning::log_hold_bytes_max). Called once, at start; update the gauge as the log grows and
-    /// shrinks. With the default, `None`, the limit follows from the configuration, and the node holds at most
-    /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) for an absent member. A wrapper should forward it.
+    /// [`log_hold_bytes_max`](crate::Tuning::log_hold_bytes_max). Called once, at start; update the gauge as
+    /// the log grows and shrinks. With the default, `None`, the limit follows from the configuration, and the
+    /// node retains at most [`log_keep_bytes`](crate::Tuning::log_keep_bytes) for an absent member. A wrapper
+    /// should forward it.
     fn free_space(&self) -> Option<FreeSpace> {
         None
     }

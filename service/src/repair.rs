@@ -113,8 +113,8 @@ pub async fn restore<S: Store>(
 
 /// Creates a cluster from a backup. Its node gets `id`, or a random one.
 ///
-/// It fences the nodes of the backup's cluster that call it, and those at its own
-/// [expected addresses](crate::NodeBuilder::peers) if its node is one of them.
+/// It fences the nodes of the backup's cluster that contact it, and those at its own [expected
+/// addresses](crate::NodeBuilder::peers) if its node is one of them.
 ///
 /// # Errors
 ///

@@ -31,8 +31,8 @@
 //! | A failed fsync marks its pages clean. Later fsyncs succeed without them, unless they are written again | Rebello et al., *Can Applications Recover from fsync Failures?*, USENIX ATC 2020; observed on ext4 and XFS |
 //! | Any process reads those pages until `POSIX_FADV_DONTNEED` evicts them | observed on ext4 and XFS |
 //!
-//! The manual pages promise less than databases need, and file systems differ widely beyond them (Pillai et al., *All File Systems Are Not
-//! Created Equal*, OSDI 2014). The disk makes these choices:
+//! The manual pages guarantee less than databases need, and file systems differ widely beyond them (Pillai et
+//! al., *All File Systems Are Not Created Equal*, OSDI 2014). The disk makes these choices:
 //!
 //! * A sector of 512 bytes is atomic, and a write changes no other bytes. An overwrite is short only at a page boundary.
 //! * `ftruncate` and `fallocate` change the length atomically. Unwritten bytes are zeros, never garbage.

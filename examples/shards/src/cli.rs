@@ -245,7 +245,7 @@ pub fn main(cli: Cli) -> ExitCode {
         Command::Serve(args) => args.threads.map(usize::from),
         // Its clients share one task.
         Command::Bench(_) => Some(1),
-        // A cursor must renew its hold while a write to standard output blocks.
+        // A cursor must renew its protection from GC while a write to standard output blocks.
         _ => Some(std::thread::available_parallelism().map_or(1, usize::from).max(2)),
     };
     program::run("shards", filter, || program::runtime(threads), run(cli.command))

@@ -33,8 +33,8 @@ pub enum UnknownFields {
     /// Fails unless the value is null. Null fails too if the type fills in a default that is not: the field may have been renamed.
     #[default]
     Reject,
-    /// Also drops zero, false, and an empty string, sequence or map, if the type fills in no default at all. `Some(0)` looks like 0, so
-    /// use it only where the writer promises that its new fields are unused.
+    /// Also drops zero, false, and an empty string, sequence or map, if the type fills in no default at all.
+    /// `Some(0)` looks like 0, so use it only where the writer guarantees that its new fields are unused.
     RejectUnlessEmpty,
     /// Drops it, and also [duplicates](MessagePackOptions::drops_duplicates).
     Ignore,

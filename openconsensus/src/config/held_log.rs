@@ -1,8 +1,8 @@
-//! The limit of the held log, where the free space is unknown.
+//! The limit of the retained log, where the free space is unknown.
 
 use super::Config;
 
-/// Without a report of the free space, a node may hold this many snapshot intervals.
+/// Without a report of the free space, a node may retain this many snapshot intervals.
 const HELD_INTERVALS: u64 = 4;
 
 impl Config {
@@ -10,8 +10,8 @@ impl Config {
         self.tuning.log_hold_bytes_max.unwrap_or_else(|| self.default_log_hold_bytes())
     }
 
-    /// Whether a setting depends on the size of the log in bytes. The default limit of the held log is ignored if nothing else does:
-    /// it is then 1 GiB, which no model checker reaches.
+    /// Whether a setting depends on the size of the log in bytes. The default limit of the retained log is
+    /// ignored if nothing else does: it is then 1 GiB, which no model checker reaches.
     pub(crate) fn limits_log_bytes(&self) -> bool {
         self.snapshot_after_bytes.is_some()
             || self.tuning.log_keep_bytes < u64::MAX

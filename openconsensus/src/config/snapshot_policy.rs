@@ -13,9 +13,9 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotPolicy {
-    /// A trigger [also waits](crate::guide::sizing#when-a-node-builds-a-snapshot) until the applied entries are
-    /// as large as the latest snapshot, or as the limit of the held log if that is less. Up to that limit, the
-    /// cost of a write does not grow with the state.
+    /// A trigger [also waits](crate::guide::sizing#when-a-node-builds-a-snapshot) until the applied entries
+    /// are as large as the latest snapshot, or as the limit of the retained log if that is less. Up to that
+    /// limit, the cost of a write does not grow with the state.
     Proportional,
     /// A trigger ignores the size of the state. The log stays short, and restarts fast.
     Fixed,

@@ -17,8 +17,8 @@ pub(super) enum Timer {
     Read,
     /// Stop waiting for a forwarded request, for its response, or for the outcome of a membership change.
     Write,
-    /// Build a snapshot because the last one is old, retry a failed build or flush, remove an unused snapshot, or
-    /// review the held log.
+    /// Build a snapshot because the last one is old, retry a failed build or flush, remove an unused
+    /// snapshot, or review the retained log.
     Snapshot,
     /// Resend or expire requests for a leadership transfer. On a leader: stop waiting for forwarded writes.
     Transfer,

@@ -58,8 +58,9 @@ pub enum HealthFault {
     /// A [comparison](crate::guide::failures#when-replicas-differ) has found its state to differ, so it serves no clients. If no
     /// state has a majority, every replica has this fault, and the leader still serves.
     Diverged,
-    /// It is the only voter of its cluster, and another cluster has called it as a member within ten maximum election timeouts. It may
-    /// have lost its disk, and bootstrapped while it was cut off. It serves on, because the other cluster may be a retired one.
+    /// It is the only voter of its cluster, and another cluster has contacted it as a member within ten
+    /// maximum election timeouts. It may have lost its disk, and bootstrapped while it was cut off. It serves
+    /// on, because the other cluster may be a retired one.
     OtherCluster,
     /// It has no leader, and the [hosts](crate::Host) of so many voters have [deleted](crate::Groups::was_removed) them that the rest
     /// are no quorum. Its group was deleted, or has moved without telling it.

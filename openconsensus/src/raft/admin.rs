@@ -34,8 +34,9 @@ impl<C: TypeConfig> Raft<C> {
     /// running with empty stores. Call it on one node, or with the same list on several, of which one then
     /// proceeds.
     ///
-    /// It is safe at every start. The call first lets the [start wait](crate::guide::membership#the-start-wait) pass, and fails if a
-    /// cluster calls the node meanwhile.
+    /// It is safe at every start. The call first lets the [start
+    /// wait](crate::guide::membership#the-start-wait) pass, and fails if a cluster contacts the node
+    /// meanwhile.
     ///
     /// Returns when all nodes are voters. Writes wait until then.
     ///

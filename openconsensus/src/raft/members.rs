@@ -22,8 +22,8 @@ impl<C: TypeConfig> Raft<C> {
     /// Changes the membership and returns the log id of the result. Followers forward the request unless
     /// [`forward_writes`](crate::Config::forward_writes) is off.
     ///
-    /// A change of more than one voter uses joint consensus (Raft paper, section 6). With `expected`, it fails unless
-    /// the effective membership has that log id, which guards against concurrent operators.
+    /// A change of more than one voter uses joint consensus (Raft paper, section 6). With `expected`, it
+    /// fails unless the effective membership has that log id, which protects against concurrent operators.
     ///
     /// A change of members that already holds succeeds without a new entry, so it is safe to repeat. A repeated addition or
     /// promotion succeeds only once the node has responded with the store that the membership records.

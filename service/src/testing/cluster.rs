@@ -155,7 +155,7 @@ impl<P: Service> fmt::Debug for Cluster<P> {
     }
 }
 
-/// These nodes lose no data, so a sole voter need not wait for a call of its cluster.
+/// These nodes lose no data, so a sole voter need not wait for a message from its cluster.
 async fn start<P: Service>(builder: &NodeBuilder<P>) -> Result<Node<P>> {
     let node = builder.start().await?;
     node.raft().skip_start_wait();

@@ -13,7 +13,7 @@
 //!
 //! | oracle | checks | when |
 //! | --- | --- | --- |
-//! | [`Oracle`](crate::engines::Oracle) | Raft's safety properties; durability before a promise; the rules of witnesses and zones | every step |
+//! | [`Oracle`](crate::engines::Oracle) | Raft's safety properties; durability before a message; the rules of witnesses and zones | every step |
 //! | `clients.rs` | each response is true and comes once; no read is stale | every response |
 //! | `log_time.rs` | no clock shortens a lease, unless those of a whole quorum were set while it was down; downtime counts | every commit; calm phase |
 //! | `run.rs` | liveness: one leader, equal logs, no pending request | calm phase |

@@ -36,13 +36,13 @@ pub trait Model {
         response: Option<&Self::Response>,
     ) -> Option<Self::State>;
 
-    /// The marks that `request` may leave. [`Marks::none`] promises that it does not change the state.
+    /// The marks that `request` may leave. [`Marks::none`] guarantees that it does not change the state.
     ///
     /// With [`sees`](Self::sees), this lets the checker omit unobserved operations whose outcome is unknown. If `a`
     /// leaves marks and `b` sees none of them, then wherever `b` is possible directly after `a`, it must also be possible
     /// without `a`, and either lead to the same state or leave the state unchanged.
     ///
-    /// The default promises nothing and is always right.
+    /// The default claims nothing and is always right.
     fn leaves(&self, request: &Self::Request, response: Option<&Self::Response>) -> Marks<Self::Mark> {
         let _ = (request, response);
         Marks::Any
@@ -50,7 +50,7 @@ pub trait Model {
 
     /// The marks on which the validity or effect of `request` may depend. See [`leaves`](Self::leaves).
     ///
-    /// The default promises nothing and is always right.
+    /// The default claims nothing and is always right.
     fn sees(&self, request: &Self::Request, response: Option<&Self::Response>) -> Marks<Self::Mark> {
         let _ = (request, response);
         Marks::Any
@@ -68,7 +68,7 @@ pub trait Model {
 /// The effects that an operation leaves or observes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Marks<M> {
-    /// Anything: no promise.
+    /// Anything: no claim.
     Any,
     /// These and no others.
     These(Vec<M>),

@@ -80,8 +80,8 @@ pub struct CampaignReport {
 /// A [`KvCampaign`] whose seed also draws witnesses, zones, priorities, hosts, learners, batching, full
 /// disks, a `RequestNetwork` or `ByteNetwork`, and lasting faults, each independently of the others.
 ///
-/// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the cluster must keep its
-/// [promise](openconsensus::guide::health#the-promise).
+/// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the
+/// cluster must keep its [liveness guarantee](openconsensus::guide::health#the-promise).
 #[derive(Clone, Debug)]
 pub struct FeatureCampaign {
     base: KvCampaign,
@@ -183,7 +183,8 @@ impl FeatureCampaign {
     ///
     /// # Panics
     ///
-    /// As [`KvCampaign::run`], and if the cluster breaks its [promise](openconsensus::guide::health#the-promise).
+    /// As [`KvCampaign::run`], and if the cluster breaks its [liveness
+    /// guarantee](openconsensus::guide::health#the-promise).
     pub fn run(&self, sim: &Sim) -> FeatureReport {
         let report = self.run_allowing_delay(sim);
         if let Some(delay) = report.delay.as_ref().filter(|delay| delay.is_late) {
@@ -291,8 +292,9 @@ impl FeatureCampaign {
         site.nat.repair();
     }
 
-    /// Waits for an acknowledged write, which is late after [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A witness may be elected first, and a
-    /// zone may have to catch up, so those get the time of the promise.
+    /// Waits for an acknowledged write, which is late after [`RECOVERY_TIMEOUTS_MAX`] election timeouts. A
+    /// witness may be elected first, and a zone may have to catch up, so those get the time of the liveness
+    /// guarantee.
     async fn await_write(&self, group: &Group) -> Option<Delay> {
         let config = &self.base.options.config;
         let is_plain = self.features.witnesses.is_empty() && self.features.zones.is_empty();

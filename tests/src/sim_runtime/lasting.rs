@@ -1,5 +1,5 @@
-//! The phase of a campaign with faults that do not heal, in which the cluster must keep its
-//! [promise](openconsensus::guide::health#the-promise).
+//! The phase of a campaign with faults that do not heal, in which the cluster must keep its [liveness
+//! guarantee](openconsensus::guide::health#the-promise).
 
 pub(super) mod builds;
 mod clients;
@@ -23,7 +23,7 @@ use intervention::Intervention;
 use leadership::Leaders;
 use promise::Promise;
 
-/// The limit of the held log.
+/// The limit of the retained log.
 pub(super) const HOLD_BYTES: u64 = 20 * LARGE_BYTES;
 
 /// This group gets calls at every tick.
@@ -51,7 +51,7 @@ pub(super) fn recovery_max(config: &Config) -> Duration {
 /// Limits so small that a run writes several times as much as any log or queue may hold.
 pub(super) fn limit(config: Config, random: &mut fastrand::Rng) -> Config {
     let tuning = Tuning {
-        // The promise needs both.
+        // The liveness guarantee needs both.
         pre_vote: true,
         check_quorum: true,
         write_stall_timeout_ms: [600, 600, 1500][random.usize(..3)],
@@ -81,8 +81,8 @@ pub(super) fn limit(config: Config, random: &mut fastrand::Rng) -> Config {
     }
 }
 
-/// Injects lasting faults into a converged group, checks the promise, and repairs them. Returns the [`EVENTS`] that occurred,
-/// and what was overdue.
+/// Injects lasting faults into a converged group, checks the liveness guarantee, and repairs them. Returns
+/// the [`EVENTS`] that occurred, and what was overdue.
 ///
 /// # Panics
 ///

@@ -23,7 +23,7 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// A delay that broke the promise.
+    /// A delay that broke the liveness guarantee.
     pub fn late(what: impl Into<String>) -> Self {
         Self { what: what.into(), is_late: true }
     }

@@ -17,7 +17,7 @@ use crate::versions::{Pair, Timestamp, Value};
 /// The most pairs in a page. The host limits their bytes.
 pub(super) const PAGE_PAIRS: usize = 1000;
 
-/// How often a cursor renews its hold on garbage collection.
+/// How often a cursor renews its snapshot's protection from garbage collection.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// Reads a key range of one snapshot in bounded memory. From its first page until it is dropped, it holds back garbage collection, for at most
@@ -72,7 +72,7 @@ impl<R: AsyncRuntime, T: Transport> Cursor<R, T> {
         self.from.as_ref().filter(|from| self.to.is_empty() || **from < self.to)
     }
 
-    /// Every read of a snapshot renews its hold, so a slow consumer needs periodic reads.
+    /// Every read of a snapshot renews its protection, so a slow consumer needs periodic reads.
     fn keep_alive(&mut self) {
         let Some(key) = self.position().filter(|_| self.keepalive.is_none()).cloned() else { return };
         let (client, at, (keepalive, mut dropped)) = (self.client.clone(), self.at, oneshot::channel());

@@ -53,7 +53,8 @@ impl Retention {
 
     /// Takes the directory's proposal, which is 0 while a region has not reported, and returns the safe point.
     ///
-    /// Holds are lost with their host. A proposal therefore waits for a tenth of the period, in which a reader can lower it through another host.
+    /// A snapshot's protection is lost with its host. A proposal therefore waits for a tenth of the period,
+    /// in which a reader can lower it through another host.
     fn advance(&mut self, proposal: Timestamp, now: Instant) -> Timestamp {
         if proposal != 0 {
             let next = (proposal, now + self.period / 10);

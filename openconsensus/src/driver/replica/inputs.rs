@@ -285,7 +285,8 @@ impl<C: TypeConfig> Replica<C> {
             self.engine.step(now, Input::Wake);
         }
         if self.engine.is_waking() || self.holds_for_callers(now) {
-            // Waking takes one round trip, and a hold for group commit is short. Even a `try_write` waits that long.
+            // Waking takes one round trip, and the batching delay is short. Even a `try_write` waits that
+            // long.
             self.has_writes = true;
             return;
         }

@@ -84,8 +84,8 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Fails the writes that wait for a hung state machine as `Unknown`, unless this node leads. Their callers
-    /// can then retry on another node. Any hung call holds them, not only one of `apply`.
+    /// Fails the writes that wait for a hung state machine as `Unknown`, unless this node leads. Their
+    /// callers can then retry on another node. Any hung call blocks them, not only one of `apply`.
     #[inline(always)]
     pub(super) fn limit_hung_writes(&mut self, now: Instant) {
         if self.engine.leading_term().is_none()

@@ -1,4 +1,4 @@
-//! Matches the engine's replies to their callers, and holds reads until their index is applied.
+//! Matches the engine's replies to their callers, and defers those to reads until their index is applied.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -199,8 +199,8 @@ impl<C: TypeConfig> Requests<C> {
         respond_to_reads(readers.readers, &Err(ReadError::Behind { needed, applied: self.applied }));
     }
 
-    /// Sends the held replies. Call it after publishing, so that a caller finds its new membership or leader in the
-    /// metrics.
+    /// Sends the deferred replies. Call it after publishing, so that a caller finds its new membership or
+    /// leader in the metrics.
     #[inline]
     pub(super) fn release_replies(&mut self) {
         if !self.replies.is_empty() {

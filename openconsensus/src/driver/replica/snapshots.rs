@@ -1,4 +1,5 @@
-//! Starts and cancels the building, sending and installing of snapshots, and limits the log that is held for them.
+//! Starts and cancels the building, sending and installing of snapshots, and limits the log that is retained
+//! for them.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn execute_snapshot(&mut self, round: &Round<C>, effect: SnapshotEffect<C>) {
         let work = match effect {
             SnapshotEffect::Build { id } => {
-                // The purge after this build needs a current limit, even if the node holds nothing now.
+                // The purge after this build needs a current limit, even if the node retains nothing now.
                 self.limit_held_log();
                 let cancel = self.cancel(id);
                 if self.engine.is_flush(id) {
@@ -89,7 +90,7 @@ impl<C: TypeConfig> Replica<C> {
         self.machine.push(work);
     }
 
-    /// Updates the node's part of the held log, and its limit.
+    /// Updates the node's part of the retained log, and its limit.
     #[inline]
     pub(super) fn track_held_log(&mut self, now: Instant) {
         let held = self.engine.held_bytes(now);

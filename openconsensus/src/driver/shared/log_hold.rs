@@ -1,4 +1,5 @@
-//! Derives the limits of a node's log from the free disk space, and divides that of the held log among the nodes of a host.
+//! Derives the limits of a node's log from the free disk space, and divides that of the retained log among
+//! the nodes of a host.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +9,8 @@ use crate::engine::{Engine, Held};
 use crate::storage::FreeSpace;
 use crate::types::TypeConfig;
 
-/// The held log may take this fraction (1/4) of the space that is available to it. Snapshots and the state need the remainder.
+/// The retained log may take this fraction (1/4) of the space that is available to it. Snapshots and the
+/// state need the remainder.
 const SPACE_DIVISOR: u64 = 4;
 
 /// The other entries may take this fraction (1/10), so that their files fit into a quarter: a log frees its space late.
@@ -17,7 +19,7 @@ const LOG_SPACE_DIVISOR: u64 = 10;
 /// A smaller limit would cause many snapshots, and free next to nothing.
 pub(crate) const LOG_BYTES_MIN: u64 = 16 << 20;
 
-/// What the entries on a disk may take besides the held log, if they now take `log_bytes`.
+/// What the entries on a disk may take besides the retained log, if they now take `log_bytes`.
 pub(crate) fn log_share(free: &FreeSpace, log_bytes: u64) -> u64 {
     (free.bytes().saturating_add(log_bytes) / LOG_SPACE_DIVISOR).max(LOG_BYTES_MIN)
 }
@@ -29,7 +31,7 @@ pub(crate) struct HostHold {
     spare: AtomicU64,
 }
 
-/// A node's part of the held log. Dropping it releases that part to the other nodes of the host.
+/// A node's part of the retained log. Dropping it releases that part to the other nodes of the host.
 pub(crate) struct LogHold {
     own: Held,
     host: Option<Arc<HostHold>>,
@@ -63,7 +65,7 @@ impl LogHold {
         }
     }
 
-    /// Records how much the node holds.
+    /// Records how much the node retains.
     pub(crate) fn set(&mut self, held: Held) {
         let before = std::mem::replace(&mut self.own, held);
         if let Some(host) = &self.host {
@@ -72,8 +74,9 @@ impl LogHold {
         }
     }
 
-    /// How much the node may hold. On a host that is half of what the others leave free, so one group cannot take it all.
-    /// What they hold in spare space counts as free for its required part, and they release it as that part grows.
+    /// How much the node may retain. On a host that is half of what the others leave free, so one group
+    /// cannot take it all. What they retain in spare space counts as free for its required part, and they
+    /// release it as that part grows.
     fn limits(&self, config: &ValidConfig) -> Held {
         let all = self.host.as_ref().map_or(self.own, |host| Held {
             required: host.required.load(Ordering::Relaxed),

@@ -32,7 +32,7 @@ enum Call<C: TypeConfig> {
         more: Vec<Entries<C>>,
         commit: Index,
     },
-    /// Only the guard's check at the end of an install.
+    /// Only the check of the log at the end of an install.
     Check(oneshot::Sender<()>),
 }
 
@@ -146,8 +146,9 @@ impl<C: TypeConfig> LogWriter<C> {
         }
     }
 
-    /// Checks the log around each call, until [`end_install`](Self::end_install). The check before a write keeps
-    /// this node's id out of a foreign log, so that a restart rejects that too. The one after it holds back the response.
+    /// Checks the log around each call, until [`end_install`](Self::end_install). The check before a write
+    /// keeps this node's id out of a foreign log, so that a restart rejects that too. The one after it defers
+    /// the response.
     pub(crate) fn begin_install(&mut self, guard: LogGuard<C>) {
         self.guard = Some(guard.into());
     }

@@ -1,9 +1,9 @@
 //! Notices that a snapshot install has replaced the log, as it does if the snapshot is a copy of a database that
 //! also holds the sender's log and vote.
 //!
-//! A log storage is loaded only once, so the guard cannot read the hard state. It reads entries instead, and
-//! compares them with what the node has written. Two empty logs look alike, but then only the hard state is lost,
-//! and the writer saves that again after each install.
+//! A log storage is loaded only once, so this check cannot read the hard state. It reads entries instead, and
+//! compares them with what the node has written. Two empty logs look alike, but then only the hard state is
+//! lost, and the writer saves that again after each install.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -17,7 +17,7 @@ use needed::Needed;
 use schedule::Threshold;
 use shared_disk::BuildTurn;
 
-/// While a lagging peer holds back compaction, each purge removes at least this many entries.
+/// While entries are retained for a lagging peer, each purge removes at least this many entries.
 const PURGE_ENTRIES_MIN: Index = 1024;
 
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ impl<C: TypeConfig> Compaction<C> {
 impl<C: TypeConfig> Engine<C> {
     /// Purges the log up to the snapshot, except for the entries retained for lagging peers.
     ///
-    /// The limits of the held log win over a transfer in progress. The peer then needs another snapshot.
+    /// The limits of the retained log win over a transfer in progress. The peer then needs another snapshot.
     /// Returns whether entries remain that a later call may purge.
     fn purge(&mut self, now: Instant) -> bool {
         self.compaction.hold.for_peers = Held::default();
@@ -91,7 +91,7 @@ impl<C: TypeConfig> Engine<C> {
         purged < wanted
     }
 
-    /// The last entry that the settings and the host do not retain.
+    /// The last entry that `log_keep_entries`, `log_keep_bytes` and the host do not keep.
     pub(in crate::engine) fn unretained(&self) -> Index {
         let snapshot = self.snapshots().last.index;
         let by_entries =

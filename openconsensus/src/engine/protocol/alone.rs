@@ -1,7 +1,8 @@
 //! A node that is about to found a history first waits for a cluster that lists it.
 //!
-//! An empty node cannot tell a first start from a lost disk, and a sole voter cannot tell its stores from a copy that was made before
-//! the cluster grew. Neither knows whom to ask, but that cluster's leader keeps calling.
+//! An empty node cannot tell a first start from a lost disk, and a sole voter cannot tell its stores from a
+//! copy that was made before the cluster grew. Neither knows whom to ask, but that cluster's leader keeps
+//! sending it messages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -71,7 +72,7 @@ impl<C: TypeConfig> Engine<C> {
         self.resume_waiting_bootstraps(now);
     }
 
-    /// Repeats the waiting bootstraps. Each fails if a cluster has called meanwhile.
+    /// Repeats the waiting bootstraps. Each fails if a cluster has contacted this node meanwhile.
     pub(super) fn resume_waiting_bootstraps(&mut self, now: Instant) {
         for WaitingBootstrap { request, cluster, nodes } in std::mem::take(&mut self.waiting_bootstraps) {
             match self.leader().filter(|id| nodes.contains_key(id)) {
@@ -93,7 +94,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Why this node may not bootstrap now, if a cluster calls it.
+    /// Why this node may not bootstrap now, if a cluster contacts it.
     pub(super) fn objection_to_bootstrap(&self, now: Instant) -> Option<JoinError<C>> {
         if let Some((id, cluster)) = self.calling_cluster(now) {
             return Some(JoinError::NotEmpty { id, cluster, ours: ClusterId::NONE });
@@ -103,8 +104,8 @@ impl<C: TypeConfig> Engine<C> {
         is_called.then(|| JoinError::Refused { id: self.id, reason: reason.into() })
     }
 
-    /// A former leader campaigns late. Until then it calls the voters, so that their start wait need not outlast its silence. The
-    /// request belongs to no campaign, so the responses are ignored.
+    /// A former leader campaigns late. Until then it contacts the voters, so that their start wait need not
+    /// outlast its silence. The request belongs to no campaign, so the responses are ignored.
     pub(super) fn call_voters(&mut self, now: Instant) {
         let next = now + millis(self.config.election_timeout_ms_max());
         if matches!(self.role, Role::Follower(None)) {
@@ -132,7 +133,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The fault of a sole voter that another cluster calls. That cluster may be a retired one, so the node serves on.
+    /// The fault of a sole voter that another cluster contacts. That cluster may be a retired one, so the
+    /// node serves on.
     pub(in crate::engine) fn rival_fault(&self, now: Instant) -> Option<HealthFault> {
         let (_, cluster) = self.calling_cluster(now)?;
         (cluster != self.log.membership().cluster() && self.is_sole_voter())

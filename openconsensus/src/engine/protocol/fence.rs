@@ -1,7 +1,8 @@
 //! Keeps a restored or recovered cluster, the *successor*, and its ancestors from both serving.
 //!
-//! The ancestor's leader and candidates keep calling the address that the successor has taken, and stop at its response. A restore by
-//! mistake would so stop a healthy cluster. Therefore a successor that has never campaigned stops itself if it hears that leader.
+//! The ancestor's leader and candidates keep sending to the address that the successor has taken, and stop at
+//! its response. A restore by mistake would so stop a healthy cluster. Therefore a successor that has never
+//! campaigned stops itself if it hears that leader.
 
 use std::time::Instant;
 
@@ -35,7 +36,7 @@ impl<C: TypeConfig> Engine<C> {
         if is_first_wait && rules.is_from_leader() {
             self.fence(now, message.recipient.cluster);
         } else if !is_first_wait && rules.is_from_leader_or_candidate {
-            // Without a store, it returns by the route of the call: a member may have the caller's id.
+            // Without a store, it returns by the route of the message: a member may have the sender's id.
             let recipient = Recipient { cluster: message.recipient.cluster, ..Recipient::default() };
             let body = Body::Superseded { successor: membership.cluster() };
             self.effects.messages.push((from, Message { recipient, ..Message::new(0, body) }));

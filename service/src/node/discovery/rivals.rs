@@ -180,7 +180,8 @@ pub(super) fn find_copy(own: &Report, other: &Report, address: &str) -> Option<(
             own.id
         )
     } else if is_led_by_other && (own.is_suspended || own.has_moved) && own.voters == [own.id] {
-        // The first round may fall into an election. That leader's calls then reach only a node that has not moved.
+        // The first round may fall into an election. That leader's messages then reach only a node that has
+        // not moved.
         format!(
             "this node's directory names it as the only voter, but {address} leads its cluster, so one of the two is an \
              old copy: keep this directory, and start this node on its current one, or on an empty one"

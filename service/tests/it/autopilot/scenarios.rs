@@ -1,4 +1,4 @@
-//! Single situations in virtual time. Some also run with a guard disabled, to show that the oracle notices.
+//! Single situations in virtual time. Some also run with a check disabled, to show that the oracle notices.
 
 use std::assert_matches;
 use std::collections::BTreeSet;

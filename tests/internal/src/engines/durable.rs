@@ -1,4 +1,4 @@
-//! The durability oracle: a node promises nothing before the state that the promise depends on is durable.
+//! The durability oracle: a node sends no message before the state that it depends on is durable.
 //!
 //! The engine harness, the simulator and the model checker apply it to every message and reply.
 
@@ -26,7 +26,7 @@ impl Durable<'_> {
     ///
     /// # Errors
     ///
-    /// The promise that a crash would break. A kind of message that has no rule here is an error too.
+    /// The commitment that a crash would break. A kind of message that has no rule here is an error too.
     pub fn check_message(&self, to: u64, message: &Message<Test>) -> Result<(), String> {
         let term = message.term;
         let has_term = term <= self.disk.hard_state.term;
@@ -100,7 +100,7 @@ impl Durable<'_> {
     ///
     /// # Errors
     ///
-    /// The promise that a crash would break.
+    /// The commitment that a crash would break.
     pub fn check_reply(&self, reply: &Reply<Test>) -> Result<(), String> {
         let (is_durable, dependency) = match reply {
             Reply::Initialized => (0 < self.last_index(), "the first entry"),

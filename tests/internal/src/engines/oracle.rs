@@ -59,7 +59,7 @@ struct Leaderships {
     open: Option<(Term, Index, bool)>,
 }
 
-/// The promises that a node must still keep after a crash.
+/// The commitments that a node must still keep after a crash.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promised {
     /// The last entry that it has acknowledged and not truncated since.
@@ -143,8 +143,8 @@ impl Oracle {
         }
     }
 
-    /// Forgets the promises of a node whose disk the test has wiped or rolled back. No other loss of a promise is
-    /// excused.
+    /// Forgets the commitments of a node whose disk the test has wiped or rolled back. No other loss of one
+    /// is excused.
     pub fn loses_disk(&mut self, id: u64) {
         self.promised.remove(&id);
         self.seen.remove(&id);
@@ -253,7 +253,8 @@ impl Oracle {
         }
     }
 
-    /// Checks that whatever an outgoing message promises is durable on its sender, and records the promise.
+    /// Checks that whatever an outgoing message depends on is durable on its sender, and records that
+    /// commitment.
     pub fn saw_message(&mut self, nodes: &BTreeMap<u64, Node>, from: u64, to: u64, message: &Message<Test>) {
         let (sender, term) = (&nodes[&from], message.term);
         sender.durable().check_message(to, message).unwrap_or_else(|violation| panic!("{violation}"));

@@ -14,8 +14,9 @@
 //! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off from its successor. With
 //! or without a quorum, [every call gets a response](super::calls).
 //!
-//! [Lost reports](super::lost_reports) weaken the promise. Only safety and responses are checked once a node without reports is sick, has
-//! a full disk, leads when the faults begin, chooses a successor or follows a sick leader.
+//! [Lost reports](super::lost_reports) weaken the liveness guarantee. Only safety and responses are checked
+//! once a node without reports is sick, has a full disk, leads when the faults begin, chooses a successor or
+//! follows a sick leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,7 +49,8 @@ const TRANSFER: u64 = 2;
 /// How long a node may take to notice a fault. A request for leadership may rest on a probation that ended before then.
 const NOTICE: u64 = 4;
 
-/// Lets the cluster converge, starts the lasting faults, and checks the promise twice per maximum election timeout.
+/// Lets the cluster converge, starts the lasting faults, and checks the liveness guarantee twice per maximum
+/// election timeout.
 pub(super) fn check_promise(plan: &Plan, planner: &mut Planner, world: &mut World) {
     prepare(plan, planner, world);
     let leader = converge(plan, planner, world);

@@ -210,7 +210,8 @@ async fn purge_keeps_entries_after_snapshot_in_flight() {
     slow_snapshots(&cluster);
     cluster.start(lagging).await;
     wait_for_snapshot_bytes(&cluster, 1).await;
-    // Each of these snapshots would purge entries that the follower needs next, if the leader did not hold them.
+    // Each of these snapshots would purge entries that the follower needs next, if the leader did not retain
+    // them.
     for _ in 0..3 {
         write_bulk(&cluster, leader, "missed", 100).await;
         cluster.raft(leader).snapshot().await.unwrap();

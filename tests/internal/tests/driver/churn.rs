@@ -46,7 +46,7 @@ fn writes_that_wait_for_any_hung_call_get_a_response() {
     check_seed(43_112_012);
 }
 
-/// A leader with a slow state machine also holds entries for a learner that lags.
+/// A leader with a slow state machine also retains entries for a learner that lags.
 #[test]
 fn lagging_peer_and_slow_state_machine_share_the_held_log() {
     check_seed(97_538_788);

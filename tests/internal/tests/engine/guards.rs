@@ -1,4 +1,4 @@
-//! Guards that matter only when a slow disk, a lost message or a dead voter coincides with another event.
+//! Checks that matter only when a slow disk, a lost message or a dead voter coincides with another event.
 
 use std::assert_matches;
 

@@ -165,7 +165,7 @@ fn acknowledgement_waits_for_durable_term() {
     assert_eq!(cluster.node(2).disk.hard_state.term, 7);
 }
 
-/// 3.8: a rejection promises nothing, so it does not wait for the disk.
+/// 3.8: a rejection commits the node to nothing, so it does not wait for the disk.
 #[test]
 fn rejection_does_not_wait_for_disk() {
     let mut cluster = Cluster::of(3);
@@ -269,7 +269,7 @@ fn restarted_single_voter_commits_its_log() {
     assert_eq!(cluster.commands(1).len(), 2);
 }
 
-/// 3.8: a node does not start on an inconsistent store, because it has lost state that it promised to keep.
+/// 3.8: a node does not start on an inconsistent store, because it has lost state that it had to keep.
 #[test]
 fn store_that_lost_its_term_is_rejected() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 5, 5]), (2, &[1]), (3, &[1])]);

@@ -26,7 +26,8 @@ where
     let mut run = Run::new(peers).await?;
     for &step in steps {
         run.step(peers, step).await?;
-        // These steps promise nothing new, and may leave background work that a copy of real files would race with.
+        // These steps guarantee nothing new, and may leave background work that a copy of real files would
+        // race with.
         let is_busy = matches!(
             step,
             Step::Change(Change::Apply(_)) | Step::DropFlush(_) | Step::BreakInstall(_) | Step::Restart
@@ -40,7 +41,7 @@ where
     Ok(())
 }
 
-/// Continues on the crash image after each call that promises durability.
+/// Continues on the crash image after each call that guarantees durability.
 pub(super) async fn crash_repeatedly<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
     C: TypeConfig,

@@ -73,7 +73,7 @@ where
                 }
                 checked?;
             }
-            // Later calls may fail too, but one that succeeds must keep its promise.
+            // Later calls may fail too, but one that succeeds must keep its contract.
             for step in [FLUSH].into_iter().chain(result.is_err().then_some(step)) {
                 if run.try_step(peers, step).await?.is_err() || (&mut failed).now_or_never().is_some() {
                     break;

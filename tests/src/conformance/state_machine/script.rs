@@ -1,4 +1,4 @@
-//! `Run`: makes a node's calls to a state machine, and tracks what their results promise.
+//! `Run`: makes a node's calls to a state machine, and tracks what their results guarantee.
 
 use std::pin::pin;
 use std::{fmt, io};

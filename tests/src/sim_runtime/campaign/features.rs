@@ -73,8 +73,9 @@ pub(super) enum Pooling {
 impl Transport {
     pub(super) fn draw(random: &mut fastrand::Rng, api: Api, faults: Phases) -> Self {
         let slots = random.usize(3..=16);
-        // The calls of a `ByteTransport` must run concurrently. Otherwise heartbeats wait for a slow disk or an
-        // install, so the cluster stays safe and recovers, but cannot keep its promise beside a sick node.
+        // The calls of a `ByteTransport` must run concurrently. Otherwise heartbeats wait for a slow disk or
+        // an install, so the cluster stays safe and recovers, but cannot keep its liveness guarantee beside a
+        // sick node.
         let kinds = if api == Api::Bytes && faults != Phases::Transient { 2 } else { 3 };
         Self {
             api,

@@ -385,7 +385,8 @@ impl<'a> View<'a> {
         voters().any(|node| !node.store.is_witness() && (node.last == best || purged <= Some(node.committed)))
     }
 
-    /// The bound is the held log, the entries that are kept anyway, those until the next snapshot, and those in flight.
+    /// The bound is the retained log, the entries that are kept anyway, those until the next snapshot, and
+    /// those in flight.
     fn check_log_sizes(&self) {
         let config = &self.group.shared.options.config;
         for node in self.nodes.values() {

@@ -277,7 +277,7 @@ impl<P: Program> Target for Cluster<P> {
 fn failed_write<R>(error: &ClientError) -> Outcome<R> {
     match error {
         ClientError::Unknown { .. } | ClientError::Failed(_) => Outcome::Unknown,
-        // These errors promise that the write had no effect, and the checker verifies that.
+        // These errors guarantee that the write had no effect, and the checker verifies that.
         ClientError::Unavailable { .. } | ClientError::Busy(_) | ClientError::Refused(_) => Outcome::Absent,
     }
 }

@@ -1,4 +1,5 @@
-//! The first judge: the most that a cell should cost, from its surroundings and the manual's promises alone.
+//! The first judge: the most that a cell should cost, from its surroundings and the manual's guarantees
+//! alone.
 
 mod hosts;
 
@@ -15,7 +16,7 @@ use crate::surroundings::{
 /// The default minimum and maximum election timeouts. A planned operation waits for no timer, so it gets the minimum.
 const ELECTION: u64 = 150;
 const ELECTION_MAX: u64 = 300;
-/// The default stall timeout, and the time within which the manual promises commits after a stall.
+/// The default stall timeout, and the time within which the manual guarantees commits after a stall.
 const STALL: u64 = 5 * SECOND;
 const STALL_RECOVERY: u64 = STALL + 10 * ELECTION_MAX;
 /// The default time after which a build counts as stalled.
@@ -105,7 +106,7 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
     ideal[Figure::Builds] = it.groups * (snapshots + failed_builds + backups);
     ideal[Figure::Snapshots] = it.groups * snapshots;
     ideal[Figure::Log] = LOG_ENTRIES + backlog(cell.operation, &it, needs);
-    // Slow cannot be told from hung, so the manual promises to name a call that lasts this long.
+    // Slow cannot be told from hung, so by the manual a node names any call that lasts this long.
     ideal[Figure::Faults] = u64::from(STALL < it.costs.open || SNAPSHOT_STALL < it.costs.build);
     ideal[Figure::Time] = match cell.operation {
         Operation::FailingCalls => THROUGHPUT_RECOVERY,

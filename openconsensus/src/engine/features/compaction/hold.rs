@@ -14,7 +14,7 @@ use crate::types::{Index, TypeConfig};
 use super::Threshold;
 use super::schedule::PAUSE_FACTOR;
 
-/// The two parts of the held log in bytes, or their limits.
+/// The two parts of the retained log in bytes, or their limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
     /// For the node's own state machine, and for the peers that it is catching up.
@@ -47,14 +47,14 @@ impl Held {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// The size of the held log, as of the latest collection of effects.
+    /// The size of the retained log, as of the latest collection of effects.
     #[inline]
     pub(crate) fn held_bytes(&self, now: Instant) -> Held {
         let for_peers = self.compaction.hold.for_peers;
         Held { required: for_peers.required + self.overdue_bytes(now), ..for_peers }
     }
 
-    /// Replaces the configured limits of the held log, from the next purge or append on.
+    /// Replaces the configured limits of the retained log, from the next purge or append on.
     pub(crate) fn limit_held_bytes(&mut self, limits: Held) {
         // A lower limit makes a proportional snapshot due earlier.
         if self.compaction.hold.limits.replace(limits) != Some(limits)
@@ -64,7 +64,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the driver must keep the limit current even while nothing is held.
+    /// Whether the driver must keep the limit current even while nothing is retained.
     #[inline]
     pub(crate) fn uses_held_limit(&self) -> bool {
         self.compaction.hold.is_limit_in_use
@@ -89,8 +89,9 @@ impl<C: TypeConfig> Engine<C> {
         by_entries.max(self.log().sizes().start_of(bytes_max, wanted))
     }
 
-    /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state machine that keeps up
-    /// thus holds nothing, and its node accepts entries however little of the limit other groups have left.
+    /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state
+    /// machine that keeps up thus retains nothing, and its node accepts entries however little of the limit
+    /// other groups have left.
     ///
     /// A follower that catches up can receive any amount in that time, so more than the configured limits counts at once.
     #[inline(always)]

@@ -25,7 +25,7 @@ use crate::types::{Index, TypeConfig};
 /// A report lasts for this many election timeouts.
 const REPORT_TIMEOUTS: u64 = 32;
 
-/// A quiesced leader that holds entries checks their limit and repeats its report after this many.
+/// A quiesced leader that retains entries checks their limit and repeats its report after this many.
 const REVIEW_TIMEOUTS: u64 = 15;
 
 /// The latest report of the needed entries, from this node or its leader.
@@ -63,7 +63,8 @@ impl<C: TypeConfig> Needed<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Keeps the recovered log until a leader could report, because it may have been held before the restart.
+    /// Keeps the recovered log until a leader could report, because it may have been retained before the
+    /// restart.
     pub(in crate::engine) fn hold_recovered_log(&mut self) {
         let purged = self.log().purged().index;
         if purged < self.log().applied().index && self.uses_reports() {
@@ -71,7 +72,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Gives a new leader time to confirm what this node holds.
+    /// Gives a new leader time to confirm what this node retains.
     pub(in crate::engine) fn await_needed_entries(&mut self, now: Instant, leader: C::NodeId) {
         self.compaction.needed.followed = Some(leader);
         self.compaction.needed.expires = now + 2 * millis(self.config().election_timeout_ms_max());
@@ -107,8 +108,8 @@ impl<C: TypeConfig> Engine<C> {
         needed.withdrawn_until = if after.is_none() { expires } else { now };
     }
 
-    /// When a node that holds entries must check them again, even without any input. A quiesced leader has no
-    /// tick, but its disk may fill meanwhile.
+    /// When a node that retains entries must check them again, even without any input. A quiesced leader has
+    /// no tick, but its disk may fill meanwhile.
     pub(super) fn next_hold_review(&self, now: Instant) -> Option<Instant> {
         if self.as_leader().is_some() && self.is_resting() {
             return Some(now + millis(REVIEW_TIMEOUTS * self.config().election_timeout_ms));
@@ -116,7 +117,7 @@ impl<C: TypeConfig> Engine<C> {
         self.needed_until()
     }
 
-    /// When this follower stops holding entries, unless its leader reports again.
+    /// When this follower stops retaining entries, unless its leader reports again.
     fn needed_until(&self) -> Option<Instant> {
         let is_following = self.leader().is_some_and(|leader| leader != self.id());
         self.compaction.needed.after.filter(|_| is_following).map(|_| self.compaction.needed.expires)
@@ -172,7 +173,7 @@ impl<C: TypeConfig> Engine<C> {
         peer.is_alive_within(patience_ms, now) && !(hangs && self.is_on_host())
     }
 
-    /// Whether this node may hold entries beyond those that it always retains.
+    /// Whether this node may retain entries beyond those that it always keeps.
     fn uses_reports(&self) -> bool {
         0 < self.config().tuning.log_hold_entries_max && !self.is_witness()
     }
@@ -209,8 +210,8 @@ impl<C: TypeConfig> Engine<C> {
         measured.saturating_add(average.saturating_mul(end)).max(self.config().log_hold_bytes_max())
     }
 
-    /// A leader reports no member whose log ends at this index or later. Half of what the voters retain anyway leaves
-    /// time for a report to arrive.
+    /// A leader reports no member whose log ends at this index or later. Half of what the voters keep anyway
+    /// leaves time for a report to arrive.
     fn oldest_unreported(&self) -> Index {
         let applied = self.log().applied().index;
         let by_size = self.log().sizes().start_of(self.kept_bytes() / 2, applied);

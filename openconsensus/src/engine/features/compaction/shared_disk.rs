@@ -30,7 +30,8 @@ impl<C: TypeConfig> Engine<C> {
         self.log().sizes().all()
     }
 
-    /// The part of the log that [`release_log`](Self::release_log) could release. The held log has its own limit.
+    /// The part of the log that [`release_log`](Self::release_log) could release. The retained log has its
+    /// own limit.
     pub(crate) fn releasable_bytes(&self) -> u64 {
         self.log().sizes().between(self.unretained().max(self.compaction.released), self.log().last().index)
     }

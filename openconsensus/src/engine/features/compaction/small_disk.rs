@@ -21,7 +21,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// An application that sets no limit may read the retained entries, so it keeps them.
+    /// An application that sets no limit may read the old entries, so the node keeps them.
     pub(super) fn kept_bytes(&self) -> u64 {
         let configured = self.config().tuning.log_keep_bytes;
         if configured == u64::MAX {

@@ -1,8 +1,9 @@
 //! The leader's side of forwarding: it executes each request of a follower at most once, although the network may lose, duplicate and
 //! reorder them.
 //!
-//! Most are executed as they arrive. But a [stream](crate::Raft::write_stream) promises its order, so the leader holds such a request if it has
-//! overtaken another one. If that one does not arrive in time, the leader skips it, and rejects it should it arrive later.
+//! Most are executed as they arrive. But a [stream](crate::Raft::write_stream) guarantees its order, so the
+//! leader holds such a request if it has overtaken another one. If that one does not arrive in time, the
+//! leader skips it, and rejects it should it arrive later.
 //!
 //! A request is valid only in the term in which it was sent, so this state need not outlive the leadership.
 

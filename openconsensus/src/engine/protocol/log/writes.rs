@@ -1,4 +1,4 @@
-//! Tracks log writes until they are durable, and holds the messages that depend on them.
+//! Tracks log writes until they are durable, and defers the messages that depend on them.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -163,7 +163,7 @@ impl<C: TypeConfig> Writes<C> {
         self.in_flight.front().map(|write| write.stable_to)
     }
 
-    /// Holds `message` until the write `until` is durable, or returns it if that is already so.
+    /// Defers `message` until the write `until` is durable, or returns it if that is already so.
     #[inline(always)]
     pub(in crate::engine::protocol) fn hold(
         &mut self,

@@ -1,4 +1,4 @@
-//! Checks the promise of readiness in every state that a rollout of three machines can reach.
+//! Checks the guarantee of readiness in every state that a rollout of three machines can reach.
 //!
 //! An orchestrator restarts, wipes, moves or replaces each machine in turn, whenever all are ready, and may get the new one wrong.
 //! The nodes follow the real rules of joining, readiness and autopilot. Raft is reduced to a membership and to who has the log.

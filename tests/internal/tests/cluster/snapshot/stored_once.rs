@@ -192,7 +192,7 @@ impl Nodes {
         nodes.stop(3).await;
         run_for_ms(10 * nodes.config.election_timeout_ms).await;
         nodes.write(300, MB).await;
-        // The leader holds nothing for a member that needs a snapshot anyway.
+        // The leader retains nothing for a member that needs a snapshot anyway.
         nodes.raft(1).purge_log(100).await.unwrap();
         run_for_ms(100).await;
         assert!(100 < nodes.purged(1) && nodes.disk(1).builds == 0);
@@ -305,7 +305,7 @@ async fn failed_flush_at_the_start_is_not_overlooked() {
     }
 }
 
-/// Node 2 has restarted, and its first flush is held. That then ends with `error`.
+/// Node 2 has restarted, and its first flush is paused. That then ends with `error`.
 async fn with_held_first_flush(error: Option<io::ErrorKind>) -> Nodes {
     let mut nodes = Nodes::new(Config::default()).await;
     nodes.disk(2).holds_flushes = true;

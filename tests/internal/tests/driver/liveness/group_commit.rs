@@ -1,4 +1,4 @@
-//! Group commit. A group on a host never holds writes, so it is the yardstick.
+//! Group commit. A group on a host has no batching delay, so it is the yardstick.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -160,10 +160,10 @@ fn writers_that_return_share_one_fsync() {
     assert!(LOAD.ratio() < 0.7);
 }
 
-/// Calls that arrive together, so that the leader tries long holds.
+/// Calls that arrive together, so that the leader tries long batching delays.
 const BUNCHED: Load = Load { writers: 3, calls: 12, pause_us: 10, ..LOAD };
 
-/// The first trial begins after about 130 ms. One that fails has ended long before 220 ms.
+/// The first experiment begins after about 130 ms. One that fails has ended long before 220 ms.
 const THROUGH_A_TRIAL: Load = Load { warm_up: ms(220), time: ms(30), ..BUNCHED };
 
 #[test]
@@ -201,7 +201,7 @@ fn long_hold_does_not_delay_an_independent_write() {
         let independent = async {
             fleet.world.let_pass(ms(200)).await;
             for _ in 0..8 {
-                // Without holds, it waits for an fsync in flight, its own fsync and a round trip.
+                // Without a batching delay, it waits for an fsync in flight, its own fsync and a round trip.
                 fleet
                     .within(Duration::from_micros(1550), "an independent write", leader.write(1))
                     .await

@@ -20,8 +20,8 @@ fn config() -> Config {
     config
 }
 
-/// Stalls the `apply` of node 2 for `stall`, and returns how many snapshots it then needs. No log reports its free space,
-/// so the node accepts 256 MiB meanwhile, and its leader may hold as much again.
+/// Stalls the `apply` of node 2 for `stall`, and returns how many snapshots it then needs. No log reports its
+/// free space, so the node accepts 256 MiB meanwhile, and its leader may retain as much again.
 async fn snapshots_after_stall(fleet: &Fleet, stall: Duration) -> u64 {
     async fn write_mib(leader: &Raft<Counter>, count: u64) {
         for _ in 0..count {

@@ -1,4 +1,4 @@
-//! Two histories that can reach each other never both serve, and no guard stops the only good one.
+//! Two histories that can reach each other never both serve, and no check stops the only good one.
 
 use std::collections::BTreeSet;
 
@@ -193,7 +193,7 @@ async fn repeat_addition(fleet: &Fleet, random: &mut fastrand::Rng, size: u64) -
 async fn start_old_copy(fleet: &Fleet, random: &mut fastrand::Rng, size: u64) -> Option<u64> {
     fleet.allow_several_histories();
     let (founder, is_removed) = (fleet.bootstrap(GROUP, &[1]).await, random.bool());
-    // A copy that is not called must know a member.
+    // A copy that is not contacted must know a member.
     if is_removed || random.bool() {
         fleet.open(GROUP, 2).await;
         founder.add_learner(2, 0, Some(10 * TIMEOUT)).await.unwrap();
@@ -237,7 +237,7 @@ async fn repair(fleet: &Fleet, random: &mut fastrand::Rng, backup: Snapshot<Coun
         return stores.id;
     }
     fleet.wipe(1);
-    // A host is called for all its nodes.
+    // A host is contacted for all its nodes.
     let id = if fleet.mode == Mode::Hosted && random.bool() { 11 } else { 1 };
     let stores = fleet.disks[&1].replica(GROUP, id);
     restore_cluster(id, [(id, 0)].into(), fleet.world.clone(), stores.log, stores.count, backup)
@@ -258,7 +258,7 @@ async fn return_old_quorum(fleet: &Fleet, random: &mut fastrand::Rng, size: u64)
         serving.write(1).await.unwrap();
     }
     let mut old = Vec::from_iter(2..=size);
-    // Only a member that has joined the successor may be left to call.
+    // Only a member that has joined the successor may be left to contact.
     let is_handed_over = 3 < size && random.bool();
     if is_handed_over {
         fleet.wipe(2);

@@ -153,7 +153,8 @@ fn idle_leader_that_rejects_a_write_for_a_lost_zone_invites_another_voter() {
     });
 }
 
-/// Node 4 responds, but has filled its held log and accepts no more entries. Only node 5 reaches node 2, and node 3 would claim first.
+/// Node 4 responds, but has filled its retained log and accepts no more entries. Only node 5 reaches node 2,
+/// and node 3 would claim first.
 #[test]
 fn leader_that_reaches_only_a_sick_second_zone_yields() {
     with_layout("abaca", 2, async |fleet, leader| {
@@ -272,7 +273,7 @@ fn reads_continue_while_a_required_zone_is_sick() {
     }
 }
 
-/// The slow member fills its held log and accepts no more entries. Every leader would wait for it.
+/// The slow member fills its retained log and accepts no more entries. Every leader would wait for it.
 #[test]
 fn leader_stays_while_the_only_member_of_a_required_zone_applies_too_slowly() {
     with_layout("aba", 2, async |fleet, leader| {

@@ -501,9 +501,9 @@ fn restarted_single_voter_applies_log_without_new_write() {
 
 /// etcd-io/etcd#10508, #13766 and its report #13967; rabbitmq/ra#562.
 ///
-/// A node started although its applied state did not match its log. Here startup fails if the state is ahead of the
-/// log, ends at a different entry, or has a membership newer than itself: the node has lost data that it promised to
-/// keep.
+/// A node started although its applied state did not match its log. Here startup fails if the state is ahead
+/// of the log, ends at a different entry, or has a membership newer than itself: the node has lost data that
+/// it had to keep.
 #[test]
 fn state_inconsistent_with_log_fails_startup() {
     let disk = Disk::new(

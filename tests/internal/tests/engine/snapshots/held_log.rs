@@ -1,4 +1,4 @@
-//! The log that a node holds beyond its snapshot: for a slow or absent peer, and for its own state machine.
+//! The log that a node retains beyond its snapshot: for a slow or absent peer, and for its own state machine.
 
 use std::cell::Cell;
 
@@ -12,7 +12,7 @@ use super::{manual, with_commands, write};
 /// The size of an entry with a command.
 const ENTRY_BYTES: u64 = 56;
 
-/// Limits the held log to the size of 20 entries, and not by their number.
+/// Limits the retained log to the size of 20 entries, and not by their number.
 fn limit_held_log(cluster: &mut Cluster, id: u64) {
     let config = holding(Config { tuning: Tuning::default(), ..manual() }, 20 * ENTRY_BYTES);
     cluster.step(id, Input::Reconfigure { config: Box::new(config) });
@@ -22,7 +22,7 @@ fn limit_held_log(cluster: &mut Cluster, id: u64) {
 fn with_absent_member(cluster: fn(u64, Config) -> Cluster) -> Cluster {
     let config = Config { tuning: Tuning::default(), ..manual() };
     let mut cluster = cluster(3, config.clone());
-    // An engine knows no free space, so only a limit lets it hold the log.
+    // An engine knows no free space, so only a limit lets it retain the log.
     let config = holding(config, 1 << 30);
     (1..=3).for_each(|id| cluster.step(id, Input::Reconfigure { config: Box::new(config.clone()) }));
     cluster.sends_advisories = true;
@@ -42,7 +42,7 @@ fn held(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).snapshot.index - cluster.metrics(id).purged.index
 }
 
-/// The engine knows no free space, so it holds only `log_keep_bytes` for an absent member.
+/// The engine knows no free space, so it retains only `log_keep_bytes` for an absent member.
 #[test]
 fn member_that_is_silent_for_a_second_after_its_snapshot_keeps_its_log() {
     let tuning = Tuning { log_keep_bytes: 0, ..Tuning::default() };

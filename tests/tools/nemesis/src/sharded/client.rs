@@ -87,7 +87,7 @@ impl Client for ShardsClient {
         match result {
             Ok(response) => Outcome::Returned(response),
             Err(Error::Unknown) => Outcome::Unknown,
-            // These errors promise that the operation had no effect, and the checker verifies that.
+            // These errors guarantee that the operation had no effect, and the checker verifies that.
             Err(Error::Conflict(_) | Error::Unavailable(_) | Error::Invalid(_)) => Outcome::Absent,
         }
     }

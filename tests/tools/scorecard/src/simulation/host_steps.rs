@@ -23,7 +23,8 @@ use crate::surroundings::SECOND;
 
 /// The time in which all groups notice that a host is gone.
 const NOTICE: u64 = 3 * SECOND;
-/// The time in which the manual promises that a group is past a stall: the stall timeout, and ten maximum election timeouts.
+/// The time in which the manual guarantees that a group is past a stall: the stall timeout, and ten maximum
+/// election timeouts.
 const REVELATION: u64 = 15 * SECOND;
 /// The time in which the leaders ask for the snapshots of a host that has returned.
 const QUEUEING: u64 = SECOND;

@@ -1,4 +1,4 @@
-//! The log that is held for an absent member fits the free space, on a single node and on a host.
+//! The log that is retained for an absent member fits the free space, on a single node and on a host.
 
 use std::io;
 use std::sync::Arc;

@@ -113,7 +113,7 @@ impl Plan {
             bytes_per_second: TRIGGER_BYTES / one_of(random, &[2, 3]),
             pace: ms(one_of(random, &[30, 120, 250])).max(fsync_time * 2 * busy_groups as u32),
         };
-        // The manual requires that the held log can take what is written during a transfer.
+        // The manual requires that the retained log can take what is written during a transfer.
         let sharers = busy_groups + u64::from(mode == Mode::Hosted);
         let fitting = plan.time_to_write(plan.hold_bytes().start() / sharers);
         plan.snapshot_time = fitting.mul_f64(one_of(random, &[0.0, 0.2, 0.6, 0.6]));
@@ -147,7 +147,8 @@ impl Plan {
         1..=self.spare
     }
 
-    /// The documented limit of the held log, from that on a disk with all its logs to that on an empty one.
+    /// The documented limit of the retained log, from that on a disk with all its logs to that on an empty
+    /// one.
     pub(super) fn hold_bytes(&self) -> RangeInclusive<u64> {
         if !self.has_gauge {
             return 4 * TRIGGER_BYTES..=4 * TRIGGER_BYTES;

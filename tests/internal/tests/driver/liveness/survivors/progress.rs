@@ -98,7 +98,7 @@ async fn bound_logs(cluster: &Cluster) -> Verdict {
     let plan = &cluster.plan;
     let (in_flight, held) = (2 * plan.bytes_per_second, *plan.hold_bytes().end());
     let bound = |group| {
-        // Entries may be held for good only for a member that is sick and still responds.
+        // Entries may be retained for good only for a member that is sick and still responds.
         let is_sick =
             |id: &u64| !cluster.healthy(group).contains(id) && !cluster.faults.borrow().is_absent(*id);
         let has_sick = plan.last_voters(group).iter().chain(&plan.learner).any(is_sick);

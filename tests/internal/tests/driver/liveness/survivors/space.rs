@@ -39,7 +39,8 @@ pub(super) async fn watch(cluster: &Cluster) -> Verdict {
     }
 }
 
-/// The retained log, and the entries that the node's snapshot lacks or a member that is present has not applied.
+/// The log that is always kept, and the entries that the node's snapshot lacks or a member that is present
+/// has not applied.
 fn needed_bytes(cluster: &Cluster, machine: u64) -> u64 {
     let of_group = |group| {
         let own = cluster.fleet.live(group, machine)?.metrics().latest();
