@@ -1,5 +1,6 @@
-//! The oracle for leadership while writes are owed: it settles within the recovery time and not on a stuck node, and only a priority
-//! deposes a leader that can serve.
+//! The oracle for leadership, while writes must succeed. Leadership settles within the recovery time, and not
+//! on a stuck node. Only a higher priority deposes a leader that can serve. A leader with a very slow store
+//! hands over within eight stall timeouts plus twelve calls of that store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -74,7 +75,7 @@ impl Leaders {
         })
     }
 
-    /// Returns since when the current leader leads, if writes are owed.
+    /// Returns since when the current leader leads, if writes must succeed.
     pub(super) fn check(&mut self, view: &View<'_>) -> Option<Duration> {
         self.always_able.retain(|id| view.able.contains(id));
         self.awaits_transfer = false;

@@ -1,4 +1,9 @@
-//! Limits the held log: the entries that stay on disk only because a peer lags or the local state machine is slow.
+//! Limits the *retained log*: the entries that stay on disk only because a peer lags or the local state
+//! machine is slow.
+//!
+//! Suppose that a follower is down for a day, or that the local `apply` hangs. Retaining every entry would
+//! fill the disk and stop the node. So at the limit, a node purges what its peers lack, and they need a
+//! snapshot. It cannot purge entries that it has not applied, so for those it stops accepting more.
 
 use std::time::Instant;
 
@@ -9,7 +14,7 @@ use crate::types::{Index, TypeConfig};
 use super::Threshold;
 use super::schedule::PAUSE_FACTOR;
 
-/// The two parts of the held log in bytes, or their limits.
+/// The two parts of the retained log in bytes, or their limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
     /// For the node's own state machine, and for the peers that it is catching up.
@@ -32,7 +37,8 @@ pub(super) struct Hold {
 }
 
 impl Held {
-    /// The limits if the free space is unknown. Any disk must fit the retained log, so as much again counts as spare.
+    /// The limits if the free space is unknown. Any disk must fit `log_keep_bytes`, so as much again counts
+    /// as spare.
     pub(crate) fn configured(config: &ValidConfig) -> Self {
         let required = config.log_hold_bytes_max();
         let spare = config.tuning.log_hold_bytes_max.unwrap_or(config.tuning.log_keep_bytes.min(required));
@@ -41,14 +47,14 @@ impl Held {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// The size of the held log, as of the latest collection of effects.
+    /// The size of the retained log, as of the latest collection of effects.
     #[inline]
     pub(crate) fn held_bytes(&self, now: Instant) -> Held {
         let for_peers = self.compaction.hold.for_peers;
         Held { required: for_peers.required + self.overdue_bytes(now), ..for_peers }
     }
 
-    /// Replaces the configured limits of the held log, from the next purge or append on.
+    /// Replaces the configured limits of the retained log, from the next purge or append on.
     pub(crate) fn limit_held_bytes(&mut self, limits: Held) {
         // A lower limit makes a proportional snapshot due earlier.
         if self.compaction.hold.limits.replace(limits) != Some(limits)
@@ -58,7 +64,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the driver must keep the limit current even while nothing is held.
+    /// Whether the driver must keep the limit current even while nothing is retained.
     #[inline]
     pub(crate) fn uses_held_limit(&self) -> bool {
         self.compaction.hold.is_limit_in_use
@@ -74,7 +80,8 @@ impl<C: TypeConfig> Engine<C> {
         let last = self.snapshots().last.index;
         let mut by_entries = last.saturating_sub(self.config().tuning.log_hold_entries_max);
         if self.snapshots().is_on_demand() {
-            // Flushes continue during a transfer. Entries that are smaller than the snapshot are cheaper to send.
+            // Flushes continue during a transfer. So the limit on entries applies only once they are larger
+            // than the latest snapshot: until then they are cheaper to send.
             by_entries = by_entries.min(self.log().sizes().start_of(self.snapshots().size_bytes, last));
         }
         // Unapplied entries cannot be purged, so peers get what those leave of the limit.
@@ -82,8 +89,9 @@ impl<C: TypeConfig> Engine<C> {
         by_entries.max(self.log().sizes().start_of(bytes_max, wanted))
     }
 
-    /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state machine that keeps up
-    /// thus holds nothing, and its node accepts entries however little of the limit other groups have left.
+    /// The size of the committed, unapplied entries, if they have waited for an election timeout. A state
+    /// machine that keeps up thus retains nothing, and its node accepts entries however little of the limit
+    /// other groups have left.
     ///
     /// A follower that catches up can receive any amount in that time, so more than the configured limits counts at once.
     #[inline(always)]

@@ -1,15 +1,18 @@
-//! Which entries other members still need. A node holds them, within the [limits](super::hold), to spare those
-//! members a snapshot.
+//! Which entries other members still need.
 //!
-//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader reports to the
-//! voters which part of its log it keeps, and they keep that part too. For example,
-//! node 3 stops at entry 500, and leader 1 reports "after 500". Node 2 then purges no further, and can catch
-//! node 3 up when node 1 restarts in turn.
+//! A member whose next entry is purged needs a whole snapshot, even after a short restart. So a node retains
+//! such entries, within the [limits](super::hold).
 //!
-//! A new leader cannot tell a member that has just stopped from one that needs a snapshot anyway. So a leader that has
-//! given a member up keeps repeating its withdrawal, and its successor then starts no new allowance.
+//! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader
+//! reports to the voters which part of its log it retains, and they retain that part too. For example, node 3
+//! stops at entry 500, and leader 1 reports "after 500". Node 2 then purges no further, and can catch node 3
+//! up when node 1 restarts in turn. The leader withdraws its report once that is no longer needed. A report
+//! also expires, because the withdrawal may be lost.
 //!
-//! A report expires, because its withdrawal may be lost.
+//! A new leader cannot tell a member that has just stopped from one that needs a snapshot anyway. So a leader
+//! that has stopped retaining entries for a member keeps repeating its withdrawal, and its successor retains
+//! none either. The successor starts anew only if it has had no recent report, as after a crash in a quiesced
+//! group.
 
 use std::time::Instant;
 
@@ -22,7 +25,7 @@ use crate::types::{Index, TypeConfig};
 /// A report lasts for this many election timeouts.
 const REPORT_TIMEOUTS: u64 = 32;
 
-/// A quiesced leader that holds entries checks their limit and repeats its report after this many.
+/// A quiesced leader that retains entries checks their limit and repeats its report after this many.
 const REVIEW_TIMEOUTS: u64 = 15;
 
 /// The latest report of the needed entries, from this node or its leader.
@@ -60,7 +63,8 @@ impl<C: TypeConfig> Needed<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Keeps the recovered log until a leader could report, because it may have been held before the restart.
+    /// Keeps the recovered log until a leader could report, because it may have been retained before the
+    /// restart.
     pub(in crate::engine) fn hold_recovered_log(&mut self) {
         let purged = self.log().purged().index;
         if purged < self.log().applied().index && self.uses_reports() {
@@ -68,7 +72,7 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Gives a new leader time to confirm what this node holds.
+    /// Gives a new leader time to confirm what this node retains.
     pub(in crate::engine) fn await_needed_entries(&mut self, now: Instant, leader: C::NodeId) {
         self.compaction.needed.followed = Some(leader);
         self.compaction.needed.expires = now + 2 * millis(self.config().election_timeout_ms_max());
@@ -104,8 +108,8 @@ impl<C: TypeConfig> Engine<C> {
         needed.withdrawn_until = if after.is_none() { expires } else { now };
     }
 
-    /// When a node that holds entries must check them again, even without any input. A quiesced leader has no
-    /// tick, but its disk may fill meanwhile.
+    /// When a node that retains entries must check them again, even without any input. A quiesced leader has
+    /// no tick, but its disk may fill meanwhile.
     pub(super) fn next_hold_review(&self, now: Instant) -> Option<Instant> {
         if self.as_leader().is_some() && self.is_resting() {
             return Some(now + millis(REVIEW_TIMEOUTS * self.config().election_timeout_ms));
@@ -113,7 +117,7 @@ impl<C: TypeConfig> Engine<C> {
         self.needed_until()
     }
 
-    /// When this follower stops holding entries, unless its leader reports again.
+    /// When this follower stops retaining entries, unless its leader reports again.
     fn needed_until(&self) -> Option<Instant> {
         let is_following = self.leader().is_some_and(|leader| leader != self.id());
         self.compaction.needed.after.filter(|_| is_following).map(|_| self.compaction.needed.expires)
@@ -149,9 +153,11 @@ impl<C: TypeConfig> Engine<C> {
         (of_live_peers, of_all)
     }
 
-    /// Whether `peer` may use more than spare space. On a host, one whose state machine hangs counts as absent: its
-    /// groups would hold the shared allowance for good, and starve the snapshots that replace it. A shorter stall must not
-    /// count: if one follows each install, as with a cold cache, the peer would never catch up.
+    /// Whether `peer` counts as present, and so may use more than spare space. It is absent after two maximum
+    /// election timeouts of silence, or the stall timeout if it was catching up. On a host, it is also absent
+    /// once its `apply` has hung for `snapshot_install_timeout_ms`: its groups would otherwise use up the
+    /// host's limit for good, and leave no log for the nodes that replace it. A shorter stall must not count:
+    /// if one follows each install, as with a cold cache, the peer would never catch up.
     fn is_live(&self, now: Instant, peer: &Progress) -> bool {
         let hangs = peer.report.map(|it| it.report.health).is_some_and(|health| {
             health.fault == Some(HealthFault::ApplyStalled)
@@ -167,12 +173,13 @@ impl<C: TypeConfig> Engine<C> {
         peer.is_alive_within(patience_ms, now) && !(hangs && self.is_on_host())
     }
 
-    /// Whether this node may hold entries beyond those that it always retains.
+    /// Whether this node may retain entries beyond those that it always keeps.
     fn uses_reports(&self) -> bool {
         0 < self.config().tuning.log_hold_entries_max && !self.is_witness()
     }
 
-    /// The end of an absent member's log, unless the entries after it exceed a limit.
+    /// The end of an absent member's log, unless the entries after it exceed a limit, or are larger than the
+    /// snapshot that the member would get instead.
     fn needed_by_absent(&self, now: Instant, id: C::NodeId, peer: &Progress) -> Option<Index> {
         let (snapshot, needed) = (self.snapshots().last.index, &self.compaction.needed);
         let end = match peer.matched() {
@@ -191,8 +198,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// The size of the snapshot that a peer whose log ends at `end` would get.
     ///
-    /// Without regular snapshots, only a build could measure it. So this estimate errs on the large side: any
-    /// earlier entry may have added its size, and an import may have added more.
+    /// If the state is stored once, or its snapshots report no size, only a build could measure it. So this
+    /// estimate errs on the large side: any earlier entry may have added its size, and an import may have
+    /// added more. It is at least `log_hold_bytes_max`, or 1 GiB by default.
     fn state_bytes(&self, end: Index) -> u64 {
         let measured = self.snapshots().size_bytes;
         if !self.snapshots().is_on_demand() && 0 < measured {
@@ -202,8 +210,8 @@ impl<C: TypeConfig> Engine<C> {
         measured.saturating_add(average.saturating_mul(end)).max(self.config().log_hold_bytes_max())
     }
 
-    /// A leader reports no member whose log ends at this index or later. Half of what the voters retain anyway leaves
-    /// time for a report to arrive.
+    /// A leader reports no member whose log ends at this index or later. Half of what the voters keep anyway
+    /// leaves time for a report to arrive.
     fn oldest_unreported(&self) -> Index {
         let applied = self.log().applied().index;
         let by_size = self.log().sizes().start_of(self.kept_bytes() / 2, applied);

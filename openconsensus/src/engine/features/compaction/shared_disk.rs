@@ -1,4 +1,8 @@
-//! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a snapshot may be built.
+//! Compaction on a host, whose groups share a disk: the host says how much log to release, and when a
+//! snapshot may be built.
+//!
+//! With the limits of a single node each, a thousand groups could fill that disk, or all build a snapshot at
+//! once.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +30,8 @@ impl<C: TypeConfig> Engine<C> {
         self.log().sizes().all()
     }
 
-    /// The part of the log that [`release_log`](Self::release_log) could release. The held log has its own limit.
+    /// The part of the log that [`release_log`](Self::release_log) could release. The retained log has its
+    /// own limit.
     pub(crate) fn releasable_bytes(&self) -> u64 {
         self.log().sizes().between(self.unretained().max(self.compaction.released), self.log().last().index)
     }
