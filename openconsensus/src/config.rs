@@ -90,7 +90,7 @@ settings! {
         /// Whether those two triggers also wait for a log as large as the latest snapshot.
         #[default(SnapshotPolicy::Proportional)]
         pub snapshot_policy: SnapshotPolicy,
-        /// How many entries that the snapshot covers are retained for lagging peers.
+        /// How many entries that the snapshot covers are always kept, for lagging peers.
         #[default(10_000)]
         pub log_keep_entries: u64,
         /// How often the leader [compares the replicas](crate::guide::failures#comparing-replicas), and 0 disables that. `None` means an
@@ -215,9 +215,9 @@ settings! {
         #[default(10)]
         #[allowed(0..=50, "jitter must not more than double the snapshot rate")]
         pub snapshot_jitter_percent: u64,
-        /// Caps the size of the entries that `log_keep_entries` retains. The size of a recovered log is estimated.
-        /// [`u64::MAX`] means no limit. A [host](crate::guide::groups#what-groups-share) may retain less, and a
-        /// [small disk](crate::guide::sizing#disk) lowers any other value.
+        /// Caps the size of the entries that `log_keep_entries` keeps. The size of a recovered log is
+        /// estimated. [`u64::MAX`] means no limit. A [host](crate::guide::groups#what-groups-share) may keep
+        /// less, and a [small disk](crate::guide::sizing#disk) lowers any other value.
         #[default(128 * MIB)]
         pub log_keep_bytes: u64,
         /// How many entries that the snapshot covers may be retained for a peer that is slow, absent or receiving a
@@ -225,7 +225,7 @@ settings! {
         #[default(1_000_000)]
         #[allowed(config.log_keep_entries..=u64::MAX, "it cannot be less than the entries that are always retained")]
         pub log_hold_entries_max: u64,
-        /// Limits the [log that slow nodes keep on this disk](crate::guide::sizing#the-held-log), for a node or for all nodes of a
+        /// Limits the [log that slow nodes keep on this disk](crate::guide::sizing#the-retained-log), for a node or for all nodes of a
         /// [`Host`](crate::Host) together. [`u64::MAX`] means no limit.
         ///
         /// A voter retains at most this much for lagging or absent peers, in addition to `log_keep_bytes`.
@@ -238,12 +238,12 @@ settings! {
         /// With `None`, the limit depends on whether the log reports its
         /// [free space](crate::RaftLogStorage::free_space):
         ///
-        /// * If it does, the limit is a quarter of the sum of that space and the held bytes.
+        /// * If it does, the limit is a quarter of the sum of that space and the retained bytes.
         /// * Otherwise it is four times the larger of
         ///   [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) and `log_keep_bytes`. The node
         ///   then cannot know whether its disk has space to spare. So it uses at most `log_keep_bytes` of the
-        ///   limit for entries that only save a peer a snapshot: those that a leader holds for an absent
-        ///   member, and those that a follower holds for any peer.
+        ///   limit for entries that only save a peer a snapshot: those that a leader retains for an absent
+        ///   member, and those that a follower retains for any peer.
         #[default(None)]
         pub log_hold_bytes_max: Option<u64>,
         /// Aborts a snapshot transfer after this long without progress. The network must move 64 KiB in half this time. An
@@ -257,7 +257,7 @@ settings! {
         ///
         /// A node cannot tell a slow snapshot call from one that hangs, so raise this if a healthy build, flush or `current_snapshot` takes
         /// longer. On a [`Host`](crate::Host), such a build or install no longer counts against `snapshots_max`, and a peer whose
-        /// `apply` stalls for this long counts as [absent](crate::guide::sizing#the-held-log).
+        /// `apply` stalls for this long counts as [absent](crate::guide::sizing#the-retained-log).
         #[default(300_000)]
         #[allowed(100..=86_400_000, TIMEOUT)]
         pub snapshot_install_timeout_ms: u64,

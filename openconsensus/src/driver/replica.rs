@@ -329,7 +329,8 @@ impl<C: TypeConfig> Replica<C> {
         deadline
     }
 
-    /// Has the queued writes submitted in the next round, if they can be. Otherwise returns when their hold expires.
+    /// Has the queued writes submitted in the next round, if they can be. Otherwise returns when their
+    /// batching delay ends.
     #[inline]
     fn schedule_writes(&self) -> Option<Instant> {
         if !self.has_writes || self.engine.is_waking() {

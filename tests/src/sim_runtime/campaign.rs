@@ -81,7 +81,7 @@ pub struct CampaignReport {
 /// disks, a `RequestNetwork` or `ByteNetwork`, and lasting faults, each independently of the others.
 ///
 /// Lasting faults follow the transient ones, or replace them. They heal only at the end, and meanwhile the
-/// cluster must keep its [liveness guarantee](openconsensus::guide::health#the-promise).
+/// cluster must keep its [liveness guarantee](openconsensus::guide::health#the-liveness-guarantee).
 #[derive(Clone, Debug)]
 pub struct FeatureCampaign {
     base: KvCampaign,
@@ -184,7 +184,7 @@ impl FeatureCampaign {
     /// # Panics
     ///
     /// As [`KvCampaign::run`], and if the cluster breaks its [liveness
-    /// guarantee](openconsensus::guide::health#the-promise).
+    /// guarantee](openconsensus::guide::health#the-liveness-guarantee).
     pub fn run(&self, sim: &Sim) -> FeatureReport {
         let report = self.run_allowing_delay(sim);
         if let Some(delay) = report.delay.as_ref().filter(|delay| delay.is_late) {

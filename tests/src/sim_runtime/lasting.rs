@@ -1,5 +1,5 @@
 //! The phase of a campaign with faults that do not heal, in which the cluster must keep its [liveness
-//! guarantee](openconsensus::guide::health#the-promise).
+//! guarantee](openconsensus::guide::health#the-liveness-guarantee).
 
 pub(super) mod builds;
 mod clients;

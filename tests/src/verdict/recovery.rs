@@ -18,7 +18,7 @@ const RECOVERED_BOUNDS: u32 = 3;
 pub struct Delay {
     /// What was overdue.
     pub what: String,
-    /// Whether it broke the promise, which gives several faults more time.
+    /// Whether it broke the liveness guarantee, which gives several faults more time.
     pub is_late: bool,
 }
 

@@ -30,7 +30,7 @@ pub struct Cursor<R, T> {
     from: Option<Key>,
     to: Key,
     remaining: usize,
-    /// Dropping it stops the task that renews the hold.
+    /// Dropping it stops the task that renews the protection.
     keepalive: Option<oneshot::Sender<()>>,
 }
 

@@ -23,7 +23,8 @@ const HOLD_PERIODS_MAX: u64 = 144;
 #[derive(Debug)]
 pub(super) struct Retention {
     period: Duration,
-    /// When each hold expires, by its timestamp. Timestamps are rounded down, which bounds the number of entries.
+    /// When the protection of each snapshot expires, by its timestamp. Timestamps are rounded down, which
+    /// bounds the number of entries.
     holds: BTreeMap<Timestamp, Instant>,
     /// The next safe point, and when it takes effect.
     candidate: Option<(Timestamp, Instant)>,

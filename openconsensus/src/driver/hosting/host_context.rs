@@ -28,7 +28,7 @@ pub(crate) struct HostState<C: TypeConfig> {
     pub(in crate::driver) comparisons: Mutex<Turns<GroupId>>,
     /// By peer host.
     windows: Mutex<BTreeMap<C::NodeId, Window<C>>>,
-    /// The log that the groups hold for slow peers and state machines.
+    /// The log that the groups retain for slow peers and state machines.
     pub(crate) held_log_bytes: Arc<HostHold>,
     /// The entries that its leaders have in memory.
     pub(in crate::driver) cached_bytes: AtomicU64,

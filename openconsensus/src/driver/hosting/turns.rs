@@ -43,7 +43,7 @@ type Ticket = (Class, bool, u64);
 struct User {
     /// Includes `granted`.
     held: u64,
-    /// What it has yet to learn of.
+    /// Granted, but not yet returned by `update`.
     granted: u64,
     wanted: u64,
     is_long: bool,

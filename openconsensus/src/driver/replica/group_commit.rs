@@ -55,7 +55,8 @@ const DISTURBANCE: Duration = Duration::from_secs(1);
 
 pub(super) struct GroupCommit {
     previous: Option<Batch>,
-    /// A hold that began before the commit, or expired, is a miss. Any other is a hit, and cancels one miss.
+    /// A delay that began before the commit, or timed out, is a miss. Any other is a hit, and cancels one
+    /// miss.
     misses: u32,
     /// In fsyncs.
     backoff: u32,

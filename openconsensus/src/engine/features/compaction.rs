@@ -31,7 +31,7 @@ pub(in crate::engine) struct Compaction<C: TypeConfig> {
     /// The host needs the space of the entries up to here, whatever the settings retain.
     released: Index,
     build_turn: BuildTurn,
-    /// What the disk of a single node has room for, besides the held log.
+    /// What the disk of a single node has room for, besides the retained log.
     log_bytes_max: u64,
     flushes_often: bool,
 }

@@ -328,7 +328,7 @@ impl<C: TypeConfig> Engine<C> {
         let Role::Leader(leader) = std::mem::replace(&mut self.role, Role::Follower(None)) else { return };
         self.effects.leadership.push(LeadershipEvent::Stopped { term: self.term });
         self.timers.stop(Timer::Tick);
-        // Peers no longer hold back a purge.
+        // Peers no longer delay a purge.
         self.dirty = Dirty::All;
         self.timers.stop(Timer::Commit);
         self.final_commit = leader.final_commit(self.term, &self.log);

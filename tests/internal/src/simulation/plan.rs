@@ -75,7 +75,7 @@ pub(super) struct Plan {
     /// Election priorities by node id, or empty.
     pub(super) priorities: Vec<u32>,
     pub(super) defect: Option<Defect>,
-    /// The limit of the held log, if it is not the default.
+    /// The limit of the retained log, if it is not the default.
     pub(super) log_hold_bytes_max: Option<u64>,
     /// How many former members a membership records, if that is not the default, which no run reaches.
     pub(super) former_members_max: Option<usize>,

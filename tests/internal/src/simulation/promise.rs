@@ -178,9 +178,9 @@ struct Promise<'a> {
     plan: &'a Plan,
     faults: Faults,
     membership: Membership<Test>,
-    /// The quorums to which the promise applies.
+    /// The quorums to which the liveness guarantee applies.
     quorums: Vec<Quorum>,
-    /// Cleared once lost reports void the promise.
+    /// Cleared once lost reports void the liveness guarantee.
     is_owed: bool,
     onset_us: u64,
     bound_us: u64,

@@ -1,4 +1,5 @@
-//! Adding a node that already has entries: the initial states, the rules, and identity guards that are too lax.
+//! Adding a node that already has entries: the initial states, the rules, and identity checks that are too
+//! lax.
 
 use openconsensus::engine::{Input, RequestId};
 use openconsensus::wire::Body;
@@ -132,7 +133,8 @@ impl System {
         }
     }
 
-    /// Rewrites a handshake message for node `to`, so that the engine acts as if it had the guard of the injected fault.
+    /// Rewrites a handshake message for node `to`, so that the engine acts as if it had the check of the
+    /// injected fault.
     pub(crate) fn weaken_identity_guard(&self, state: &State, to: u64, message: &mut Message<Test>) {
         let own = state.node(to).engine.membership().cluster();
         match (self.fault, &mut message.body) {

@@ -2,7 +2,7 @@
 //!
 //! The other nodes fail for good, and the messages in flight are lost. The real engines then [run on](crate::future).
 //! A write must commit, each surviving member must apply it and confirm a read, and a membership change must end. The
-//! check knows no rule of the engine, only the [exceptions](openconsensus::guide::health#the-promise) of the manual.
+//! check knows no rule of the engine, only the [exceptions](openconsensus::guide::health#the-liveness-guarantee) of the manual.
 //!
 //! Losing the messages misses nothing, because each delivery leads to another state of the model. A run thus depends
 //! only on the survivors, and equal survivors of different states need one run.
@@ -181,7 +181,7 @@ impl System {
         }
     }
 
-    /// The promise needs pre-vote and check-quorum. Heartbeats get their default interval.
+    /// The liveness guarantee needs pre-vote and check-quorum. Heartbeats get their default interval.
     fn config_of_promise(&self) -> ValidConfig {
         let config = Config::clone(&self.config);
         let tuning =

@@ -23,7 +23,8 @@ pub(super) struct Leaders {
     has_lost_first: bool,
     /// The full voters at the start, whose priorities count.
     voters: Vec<u64>,
-    /// The full nodes that have been in a quorum that owes writes at every tick, and that the operator has left alone.
+    /// The full nodes that have been in a quorum that must commit writes at every tick, and that the operator
+    /// has left alone.
     pub(super) always_able: BTreeSet<u64>,
     /// Whether the leader is slow, and has yet to hand over.
     pub(super) awaits_transfer: bool,

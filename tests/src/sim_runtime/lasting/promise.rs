@@ -65,14 +65,14 @@ pub(super) struct View<'a> {
     /// The leader with the highest term.
     pub(super) leader: Option<Arc<RaftMetrics<RankedKv>>>,
     pub(super) owed: Owed,
-    /// The members of the quorums that owe writes.
+    /// The members of the quorums that must commit writes.
     pub(super) able: BTreeSet<u64>,
     /// Whether the group gets calls.
     pub(super) is_busy: bool,
     /// The last change of circumstances, and whether the recovery time has passed since.
     pub(super) changed_at: Duration,
     pub(super) is_due: bool,
-    /// The first clause that is overdue at this tick.
+    /// The first requirement that is overdue at this tick.
     missed: OnceCell<String>,
 }
 
@@ -88,9 +88,9 @@ pub(super) struct Promise {
     credited_at: BTreeMap<Owed, Duration>,
     /// The zone rule that the operator wants, and has been able to ask for.
     pub(super) commit_zones: u32,
-    /// What is owed, and since when.
+    /// What the cluster must serve, and since when.
     owed: Option<(Owed, Duration)>,
-    /// The last change of the faults, of what is owed, or of the membership.
+    /// The last change of the faults, of what the cluster must serve, or of the membership.
     pub(super) changed_at: Duration,
     first_call_at: Option<Duration>,
     /// The highest [`View::progress`] so far, and when it last passed more than no-ops.
@@ -99,7 +99,7 @@ pub(super) struct Promise {
     led_at: BTreeMap<u64, Duration>,
     /// The number of faults, which grows when a machine is deleted.
     faults: usize,
-    /// What was owed for a whole recovery time.
+    /// What the cluster had to serve for a whole recovery time.
     checked: BTreeSet<Owed>,
     pub(super) leaders: Leaders,
     diagnosis: Diagnosis,

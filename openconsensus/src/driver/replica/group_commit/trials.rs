@@ -65,22 +65,22 @@ const CLEAR_FAILURE: u32 = 16;
 
 pub(super) struct Trials {
     trial: Option<Trial>,
-    /// How many more callers must write before the next trial.
+    /// How many more callers must write before the next experiment.
     wait: u64,
-    /// In crowds.
+    /// In full batches.
     backoff: u64,
     submitted: Instant,
     window: Window,
     /// How many consecutive windows have had at least [`RATE_MIN`].
     steady_windows: u32,
-    /// Without long holds, in callers per second. The latest window has half of the weight.
+    /// Without long delays, in callers per second. The latest window has half of the weight.
     rate: f64,
 }
 
 struct Trial {
     batches: u32,
     crowd: u64,
-    /// The callers beyond those that [`GAIN_MIN`] asks for.
+    /// The balance: the callers beyond those that [`GAIN_MIN`] asks for.
     surplus: f64,
     batches_since_miss: u32,
 }

@@ -47,7 +47,7 @@ fingerprint!(Resignation { value: returns; deadline: remembered_until, commit_sl
 pub(super) struct Backoff {
     /// How often in a row leadership has returned soon after a resignation.
     pub(super) returns: u32,
-    /// Its latest trouble, or else its election.
+    /// When it last had a trouble, or else when it was elected.
     troubled_at: Instant,
 }
 

@@ -18,7 +18,8 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the metrics show a rejected sender after its last message.
 const REJECTION_SHOWN_FOR: Duration = Duration::from_mins(1);
 
-/// For how many maximum election timeouts after its last message a cluster counts as calling this node.
+/// For how many maximum election timeouts after its last message a cluster counts as being in contact with
+/// this node.
 pub(super) const CALLING_TIMEOUTS: u64 = 10;
 
 impl<C: TypeConfig> Engine<C> {

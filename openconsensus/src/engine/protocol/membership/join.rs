@@ -226,7 +226,7 @@ impl<C: TypeConfig> Engine<C> {
         // The lowest id continues also if its bootstrap is still in the start wait.
         let lists_sender = self.waiting_bootstraps.iter().any(|it| it.nodes.contains_key(&from));
         who.is_bootstrapping |= inviter.is_none() && self.id < from && lists_sender;
-        // A cluster that calls this node may not know the one that bootstraps.
+        // A cluster that contacts this node may not know the one that bootstraps.
         if who.is_free() && inviter.is_none() {
             who.cluster = self.calling_cluster(now).map_or(ClusterId::NONE, |(_, cluster)| cluster);
         }

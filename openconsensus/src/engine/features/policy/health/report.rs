@@ -30,9 +30,9 @@ pub(in crate::engine::features::policy) struct SentReport {
     term: Term,
     /// The earliest time for the next report with the same fault.
     not_before: Instant,
-    /// When a quiesced follower that still gets entries looks for news again.
+    /// When a quiesced follower that still gets entries looks for a change again.
     refresh_at: Instant,
-    /// How many more reports follow even without news.
+    /// How many more reports follow even without a change.
     repeats: u8,
 }
 
@@ -49,7 +49,8 @@ pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) at: Instant,
     /// When it last reported a stalled disk. The report of its recovery may arrive before its first heartbeat response.
     pub(in crate::engine) stalled_at: Option<Instant>,
-    /// Each reported apply delay fades until then, in as much time as it took.
+    /// The latest time of a report plus its apply delay. The time left until then counts as the peer's recent
+    /// delay.
     pub(in crate::engine) delayed_until: Instant,
     /// Since when its reports have had this applied index.
     pub(in crate::engine) applied_since: Instant,

@@ -90,7 +90,7 @@ pub(in crate::engine::features::policy) struct Speeds<C: TypeConfig> {
 #[derive(Clone, Debug)]
 struct Comparison<C: TypeConfig> {
     valid_until: Instant,
-    /// Each peer's speed, and until when that holds.
+    /// Each peer's speed, and until when that is valid.
     peers: BTreeMap<C::NodeId, (Speed, Instant)>,
     log: Record,
     machine: Record,
