@@ -1,4 +1,5 @@
-//! Copies the guide's chapters to `OUT_DIR` for rustdoc, and rewrites their links, which name files so that they work in a repository browser.
+//! Copies the guide's chapters to `OUT_DIR` for rustdoc, and rewrites their links, which name files so that
+//! they work in a repository browser.
 
 use std::path::PathBuf;
 use std::{env, fs, io};
@@ -39,8 +40,8 @@ fn for_rustdoc(mut chapter: &str) -> String {
     rewritten + chapter
 }
 
-/// Rustdoc lacks the repository's other files. Links to one at the tag of this release, or names it in plain text
-/// if the manifest has no `repository`.
+/// Rustdoc lacks the repository's other files. Links to one at the tag of this release, or names it in plain
+/// text if the manifest has no `repository`.
 fn repository_link(text: &str, path: &str, anchor: &str) -> String {
     match env!("CARGO_PKG_REPOSITORY").trim_end_matches('/').trim_end_matches(".git") {
         "" if text.contains(path) => text.to_owned(),

@@ -9,8 +9,8 @@ use openconsensus::{GroupId, Groups};
 use crate::kv::Kv;
 use crate::{KvDisk, KvReader, MemLog, MemStateMachine};
 
-/// In-memory storage for a [`Host`](openconsensus::Host): a log and a key-value state per group. Clones share the data,
-/// so a test can restart a host from one.
+/// In-memory storage for a [`Host`](openconsensus::Host): a log and a key-value state per group. Clones share
+/// the data, so a test can restart a host from one.
 #[derive(Clone, Debug, Default)]
 pub struct MemGroups {
     host: Arc<Mutex<Disk>>,

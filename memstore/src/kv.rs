@@ -21,7 +21,8 @@ pub enum Command {
         /// The key.
         key: String,
     },
-    /// Sets `key` to `value` if its current value is `expected`. In both, `None` means that the key is absent.
+    /// Sets `key` to `value` if its current value is `expected`. In both, `None` means that the key is
+    /// absent.
     CompareAndSet {
         /// The key.
         key: String,
@@ -36,8 +37,8 @@ pub enum Command {
     Batch(Vec<Self>),
 }
 
-/// The longest value that a [`Response`] includes: enough for counters, locks and owner ids. It is small because every
-/// node stores the responses of [sessions](openconsensus::Sessions).
+/// The longest value that a [`Response`] includes: enough for counters, locks and owner ids. It is small
+/// because every node stores the responses of [sessions](openconsensus::Sessions).
 #[doc(alias = "RESPONSE_VALUE_BYTES_MAX")]
 pub const TOLD_BYTES_MAX: usize = 64;
 
@@ -56,8 +57,8 @@ pub enum Response {
     },
     /// The number of commands that a `Batch` applied.
     Batch(u64),
-    /// The previous value exceeded [`TOLD_BYTES_MAX`], so only its length is returned. Read the key first if you need
-    /// it.
+    /// The previous value exceeded [`TOLD_BYTES_MAX`], so only its length is returned. Read the key first if
+    /// you need it.
     Long {
         /// Whether the command took effect. Only a `CompareAndSet` can fail.
         set: bool,
@@ -157,8 +158,8 @@ pub fn apply_command(map: &mut impl KvMap, command: &Command) -> io::Result<Resp
     Ok(response.limited())
 }
 
-/// A non-cryptographic checksum for comparing replicas, independent of how they store their data. Add each key once, in
-/// ascending byte order.
+/// A non-cryptographic checksum for comparing replicas, independent of how they store their data. Add each
+/// key once, in ascending byte order.
 #[derive(Clone, Debug, Default)]
 pub struct Checksum(crc32fast::Hasher);
 

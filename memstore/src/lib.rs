@@ -1,8 +1,9 @@
 //! In-memory log storage and key-value state machine, for tests, examples and benchmarks.
 //!
-//! [`MemLog`] is a [`RaftLogStorage`](openconsensus::RaftLogStorage) for any [`TypeConfig`](openconsensus::TypeConfig).
-//! [`MemStateMachine`] applies the commands of [`kv`], and [`KvReader`] reads it concurrently. Both stores keep their
-//! data in a shared handle, so a test can restart a node from it.
+//! [`MemLog`] is a [`RaftLogStorage`](openconsensus::RaftLogStorage) for any
+//! [`TypeConfig`](openconsensus::TypeConfig). [`MemStateMachine`] applies the commands of [`kv`], and
+//! [`KvReader`] reads it concurrently. Both stores keep their data in a shared handle, so a test can restart
+//! a node from it.
 
 #![forbid(unsafe_code)]
 

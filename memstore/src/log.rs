@@ -12,11 +12,11 @@ use openconsensus::{
 
 /// An in-memory log storage whose writes complete at once.
 ///
-/// Clones share the log, so keep one to restart a node. [`load`](RaftLogStorage::load) fences all previously loaded
-/// handles, whose writes then fail.
+/// Clones share the log, so keep one to restart a node. [`load`](RaftLogStorage::load) fences all previously
+/// loaded handles, whose writes then fail.
 ///
-/// It rejects contract violations with [`io::ErrorKind::InvalidInput`] and changes nothing: an append that leaves a
-/// gap, a truncation of purged or committed entries, a decreasing term, or a second vote in a term.
+/// It rejects contract violations with [`io::ErrorKind::InvalidInput`] and changes nothing: an append that
+/// leaves a gap, a truncation of purged or committed entries, a decreasing term, or a second vote in a term.
 pub struct MemLog<C: TypeConfig> {
     data: Arc<Mutex<LogData<C>>>,
     /// The fencing token that this handle got from `load`.

@@ -1,8 +1,8 @@
 //! The snapshot format: checksummed frames, independent of how the network chunks them.
 //!
-//! The frames are, in order: one `Start` with the applied state, the session rows, the pairs in ascending key order,
-//! and one `End` with the counts and the checksum of the pairs. Each frame is the length and the CRC-32 of its body, as
-//! little-endian `u32`s, and then the body: a [`Frame`] in postcard.
+//! The frames are, in order: one `Start` with the applied state, the session rows, the pairs in ascending key
+//! order, and one `End` with the counts and the checksum of the pairs. Each frame is the length and the
+//! CRC-32 of its body, as little-endian `u32`s, and then the body: a [`Frame`] in postcard.
 
 use std::io;
 

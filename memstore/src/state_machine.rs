@@ -22,8 +22,8 @@ const PAIRS_PER_POLL: u64 = 256;
 
 /// An in-memory key-value state machine.
 ///
-/// A *volatile* one restarts empty and recovers from the snapshot on its [`KvDisk`] and the log. A *persistent* one
-/// also keeps its state there.
+/// A *volatile* one restarts empty and recovers from the snapshot on its [`KvDisk`] and the log. A
+/// *persistent* one also keeps its state there.
 #[derive(Debug)]
 pub struct MemStateMachine {
     reader: KvReader,
@@ -32,8 +32,8 @@ pub struct MemStateMachine {
     disk_lag_entries_max: Option<u64>,
 }
 
-/// The simulated disk of a [`MemStateMachine`]. It keeps the latest snapshot, and the state of a persistent state
-/// machine, across restarts. Clones share the data.
+/// The simulated disk of a [`MemStateMachine`]. It keeps the latest snapshot, and the state of a persistent
+/// state machine, across restarts. Clones share the data.
 #[derive(Clone, Debug, Default)]
 pub struct KvDisk {
     data: Arc<Mutex<DiskData>>,
@@ -130,8 +130,8 @@ impl MemStateMachine {
         Self::persistent_with_lag(disk, 0)
     }
 
-    /// Like [`persistent`](Self::persistent), but the stored state may lag by up to `entries`, as in a database that
-    /// does not fsync every commit.
+    /// Like [`persistent`](Self::persistent), but the stored state may lag by up to `entries`, as in a
+    /// database that does not fsync every commit.
     pub fn persistent_with_lag(disk: &KvDisk, entries: u64) -> Self {
         let state = disk.lock().state.clone();
         Self { reader: KvReader::new(state), disk: disk.clone(), disk_lag_entries_max: Some(entries) }

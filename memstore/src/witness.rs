@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use openconsensus::{BoxFuture, SnapshotMeta, TypeConfig, WitnessStorage};
 
-/// Storage for a [`Witness`](openconsensus::Witness). Clones share the data, so a test can restart a node from one.
+/// Storage for a [`Witness`](openconsensus::Witness). Clones share the data, so a test can restart a node
+/// from one.
 #[derive(Clone, Debug, Default)]
 pub struct MemWitnessStorage<C: TypeConfig>(Arc<Mutex<Option<SnapshotMeta<C>>>>);
 

@@ -1,8 +1,8 @@
 //! Binds an application's clients to one cluster, and fences a cluster that was replaced.
 //!
-//! Recovery and restore create a cluster with a new [`ClusterId`], often at the old addresses. Sessions and log indexes
-//! of the old cluster mean nothing there. The id travels in the gRPC metadata [`CLUSTER_ID_KEY`], so an application's
-//! schema needs no change:
+//! Recovery and restore create a cluster with a new [`ClusterId`], often at the old addresses. Sessions and
+//! log indexes of the old cluster mean nothing there. The id travels in the gRPC metadata [`CLUSTER_ID_KEY`],
+//! so an application's schema needs no change:
 //!
 //! * The server wraps its services with [`ClusterGuard::protect`].
 //! * The client sends the id with a [`ClusterPin`].
@@ -27,8 +27,8 @@ use tonic::{Request, Status};
 
 pub use fence::{FenceService, fence};
 
-/// The metadata key of the cluster id, as 32 hexadecimal digits. A request names the cluster that the client expects,
-/// and a response that of the node.
+/// The metadata key of the cluster id, as 32 hexadecimal digits. A request names the cluster that the client
+/// expects, and a response that of the node.
 pub const CLUSTER_ID_KEY: &str = "openconsensus-cluster-id";
 
 /// All 32 digits of `id`. Its `Display` prints only the first 8.
@@ -56,13 +56,15 @@ pub fn parse_id(text: &str) -> Result<ClusterId, ParseIdError> {
 #[non_exhaustive]
 pub struct ParseIdError;
 
-/// The cluster id in the metadata of a response or [`Status`]. `None` if the node is in no cluster or has no guard.
+/// The cluster id in the metadata of a response or [`Status`]. `None` if the node is in no cluster or has no
+/// guard.
 pub fn id_in(metadata: &MetadataMap) -> Option<ClusterId> {
     parse_id(metadata.get(CLUSTER_ID_KEY)?.to_str().ok()?).ok()
 }
 
-/// The cluster that a client talks to: given in advance, or by default the first that it [observes](Self::observe).
-/// As an [`Interceptor`], it adds the id to requests. Clones share the id, which never changes once set.
+/// The cluster that a client talks to: given in advance, or by default the first that it
+/// [observes](Self::observe). As an [`Interceptor`], it adds the id to requests. Clones share the id, which
+/// never changes once set.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterPin(Arc<OnceLock<ClusterId>>);
 
@@ -142,7 +144,8 @@ impl ClusterGuard {
     }
 
     /// Wraps `service`. A request that names a cluster of which this node is not a member fails unread, with
-    /// `FAILED_PRECONDITION`. A request that names none is served. Every response carries the node's cluster id.
+    /// `FAILED_PRECONDITION`. A request that names none is served. Every response carries the node's cluster
+    /// id.
     pub fn protect<S>(&self, service: S) -> Protected<S> {
         Protected { service, guard: self.clone() }
     }

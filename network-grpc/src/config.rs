@@ -7,8 +7,8 @@ use openconsensus::{ConfigError, Tuning};
 
 /// The cluster name, limits and timeouts of the gRPC transport.
 ///
-/// The defaults of [`GrpcConfig::new`] suit one data centre. All nodes must use the same `cluster`, and should use the
-/// same limits.
+/// The defaults of [`GrpcConfig::new`] suit one data centre. All nodes must use the same `cluster`, and
+/// should use the same limits.
 ///
 /// ```
 /// use openconsensus_network_grpc::GrpcConfig;
@@ -21,9 +21,9 @@ pub struct GrpcConfig {
     /// The cluster name, which must not be empty. Nodes with different names reject each other. This catches
     /// misconfiguration and is not authentication.
     pub cluster: String,
-    /// Whether a [`GrpcServer`](crate::GrpcServer) may accept plaintext on an address other than loopback. Any process that reaches
-    /// the port can then act as a node, so set it only where the network authenticates its callers, as a service mesh does.
-    /// Default `false`.
+    /// Whether a [`GrpcServer`](crate::GrpcServer) may accept plaintext on an address other than loopback.
+    /// Any process that reaches the port can then act as a node, so set it only where the network
+    /// authenticates its callers, as a service mesh does. Default `false`.
     pub insecure: bool,
 
     /// The maximum queued messages per peer and lane. 1 to 1,000,000; default 65,536.
@@ -31,32 +31,36 @@ pub struct GrpcConfig {
     /// The maximum queued bytes per peer and lane. A larger message is queued alone. Keep it above the core's
     /// `inflight_bytes_max`. 1 KiB to 1 TiB; default 32 MiB.
     pub queue_bytes_max: u64,
-    /// The largest request that this node sends or accepts. Larger appends are split, and a command that does not fit
-    /// fails with `TooLarge`, so keep it well above the core's `command_bytes_max`. 1 KiB to 1 GiB; default 16 MiB.
+    /// The largest request that this node sends or accepts. Larger appends are split, and a command that does
+    /// not fit fails with `TooLarge`, so keep it well above the core's `command_bytes_max`. 1 KiB to 1 GiB;
+    /// default 16 MiB.
     pub message_bytes_max: u64,
-    /// The HTTP/2 flow control window per call, which also caps the bytes in flight from a peer. 64 KiB to 1 GiB;
-    /// default 16 MiB, like the core's `inflight_bytes_max`. See [`for_tuning`](Self::for_tuning).
+    /// The HTTP/2 flow control window per call, which also caps the bytes in flight from a peer. 64 KiB to 1
+    /// GiB; default 16 MiB, like the core's `inflight_bytes_max`. See [`for_tuning`](Self::for_tuning).
     pub stream_window_bytes: u64,
-    /// The maximum client connections to the application's services; peers do not count. Calls on further ones fail
-    /// with `RESOURCE_EXHAUSTED`. Each takes a file descriptor and up to `stream_window_bytes` plus 4 MiB of memory. 1 to
-    /// 1,000,000; default 1000.
+    /// The maximum client connections to the application's services; peers do not count. Calls on further
+    /// ones fail with `RESOURCE_EXHAUSTED`. Each takes a file descriptor and up to `stream_window_bytes` plus
+    /// 4 MiB of memory. 1 to 1,000,000; default 1000.
     pub client_connections_max: u64,
     /// The maximum snapshot bytes per request. 512 to half of `message_bytes_max`; default 256 KiB.
     pub snapshot_chunk_bytes: u64,
 
-    /// The timeout for connecting to a peer, including the handshake. It doubles after each timeout, up to `keepalive_timeout_ms`.
-    /// A DNS lookup that takes longer serves the next attempt. It also bounds inbound handshakes. 10 to 600,000; default 1000.
+    /// The timeout for connecting to a peer, including the handshake. It doubles after each timeout, up to
+    /// `keepalive_timeout_ms`. A DNS lookup that takes longer serves the next attempt. It also bounds inbound
+    /// handshakes. 10 to 600,000; default 1000.
     pub connect_timeout_ms: u64,
-    /// The upper bound of the first random reconnect delay, which doubles with each failure. 1 to 60,000; default 20.
+    /// The upper bound of the first random reconnect delay, which doubles with each failure. 1 to 60,000;
+    /// default 20.
     pub backoff_ms_min: u64,
-    /// The maximum reconnect delay. A message from the peer ends the delay. At least `backoff_ms_min`, at most 600,000;
-    /// default 1000.
+    /// The maximum reconnect delay. A message from the peer ends the delay. At least `backoff_ms_min`, at
+    /// most 600,000; default 1000.
     pub backoff_ms_max: u64,
-    /// The interval for pinging idle connections and probing unreachable peers. 10 to 3,600,000; default 2000.
+    /// The interval for pinging idle connections and probing unreachable peers. 10 to 3,600,000;
+    /// default 2000.
     pub keepalive_interval_ms: u64,
-    /// Closes a connection that receives no byte for `keepalive_interval_ms` plus this timeout, or that makes no first
-    /// call within this timeout alone. A client gets up to a minute more to receive large responses. 10 to 3,600,000;
-    /// default 5000.
+    /// Closes a connection that receives no byte for `keepalive_interval_ms` plus this timeout, or that makes
+    /// no first call within this timeout alone. A client gets up to a minute more to receive large responses.
+    /// 10 to 3,600,000; default 5000.
     pub keepalive_timeout_ms: u64,
     /// How long [`Serving::shutdown`](crate::Serving::shutdown) waits for calls in flight. 0 to 3,600,000;
     /// default 2000.
@@ -92,7 +96,8 @@ impl GrpcConfig {
         }
     }
 
-    /// Raises the window and the queue limit, so that they admit `tuning.inflight_bytes_max`. The defaults already fit each other.
+    /// Raises the window and the queue limit, so that they admit `tuning.inflight_bytes_max`. The defaults
+    /// already fit each other.
     #[must_use]
     pub fn for_tuning(mut self, tuning: &Tuning) -> Self {
         self.stream_window_bytes = self.stream_window_bytes.max(tuning.inflight_bytes_max.min(GIB));
@@ -118,12 +123,13 @@ impl GrpcConfig {
         self.check_timeouts()
     }
 
-    /// An upper bound on the send and receive buffers for `peers` peers. Each snapshot transfer adds a few chunks.
+    /// An upper bound on the send and receive buffers for `peers` peers. Each snapshot transfer adds a few
+    /// chunks.
     pub fn memory_bytes_max(&self, peers: u64) -> u64 {
         let urgent = self.queue_bytes_max.min(self.queue_messages_max.saturating_mul(SMALL_MESSAGE_BYTES));
         let bulk = self.queue_bytes_max.max(self.message_bytes_max);
-        // Each lane holds one batch being sent, one request being reassembled, and a flow control window in each
-        // direction.
+        // Each lane holds one batch being sent, one request being reassembled, and a flow control window in
+        // each direction.
         let lane = self
             .message_bytes_max
             .saturating_mul(2)

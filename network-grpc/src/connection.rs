@@ -1,8 +1,8 @@
 //! Opens and monitors connections.
 //!
-//! Peer connections go to an `endpoint` through a `connector`, and those of the application's clients come from
-//! `client_dialer`. Both use the TCP connector in `dns` by default. `keepalive` detects a dead connection, inbound or
-//! outbound, and `guarded` closes it.
+//! Peer connections go to an `endpoint` through a `connector`, and those of the application's clients come
+//! from `client_dialer`. Both use the TCP connector in `dns` by default. `keepalive` detects a dead
+//! connection, inbound or outbound, and `guarded` closes it.
 
 pub(crate) mod client_dialer;
 pub(crate) mod connector;

@@ -1,7 +1,7 @@
 //! A gRPC transport for the messages and snapshots of openconsensus.
 //!
-//! [`GrpcNetwork`] sends, and [`GrpcService`] receives. [`GrpcServer`] serves it on a port, which the application may
-//! share.
+//! [`GrpcNetwork`] sends, and [`GrpcService`] receives. [`GrpcServer`] serves it on a port, which the
+//! application may share.
 //!
 //! ```
 //! # use openconsensus::{Raft, RaftLogStorage, RaftStateMachine, TokioRuntime, TypeConfig};
@@ -36,12 +36,13 @@
 //!
 //! # Connections
 //!
-//! Each node is a client of each peer, with one connection for appends and one for all other messages. Each keeps its
-//! order. Packet loss or backpressure on appends therefore never delays votes and heartbeats. A snapshot transfer has
-//! its own connection.
+//! Each node is a client of each peer, with one connection for appends and one for all other messages. Each
+//! keeps its order. Packet loss or backpressure on appends therefore never delays votes and heartbeats. A
+//! snapshot transfer has its own connection.
 //!
-//! A connection stays open while it makes progress, however slowly. While DNS is slow or fails, the previous result is used.
-//! [`Dialer`] does the same for the application's clients. [`GrpcNetwork::with_resolver`] overrides the addresses in the membership.
+//! A connection stays open while it makes progress, however slowly. While DNS is slow or fails, the previous
+//! result is used. [`Dialer`] does the same for the application's clients. [`GrpcNetwork::with_resolver`]
+//! overrides the addresses in the membership.
 //!
 //! # Handshake
 //!
@@ -54,32 +55,34 @@
 //! | `openconsensus-keepalive-ms` | `2000`: the caller asks for empty responses at this interval | none are sent |
 //! | `openconsensus-compression` | `zstd`: the responder can decompress, or the caller's snapshot is compressed | no compression |
 //!
-//! A node rejects a peer that has another cluster name or codec, expects another node id, or has no wire or schema
-//! version in common. The error names both values. Both sides log it, and keep it for [`GrpcNetwork::last_error`] and
-//! [`GrpcNetwork::refused_calls`].
+//! A node rejects a peer that has another cluster name or codec, expects another node id, or has no wire or
+//! schema version in common. The error names both values. Both sides log it, and keep it for
+//! [`GrpcNetwork::last_error`] and [`GrpcNetwork::refused_calls`].
 //!
-//! A follower that cannot decode its leader's entries ignores that leader for the rest of the term, so the leader shows it as inactive.
-//! It sends the reason as the response metadata `openconsensus-undecodable-bin`.
+//! A follower that cannot decode its leader's entries ignores that leader for the rest of the term, so the
+//! leader shows it as inactive. It sends the reason as the response metadata `openconsensus-undecodable-bin`.
 //!
 //! # Limits
 //!
-//! [`GrpcConfig`] bounds each peer's queue, the bytes in flight and the size of a request. A full queue drops messages, which Raft
-//! retransmits. An append that exceeds a request is split.
+//! [`GrpcConfig`] bounds each peer's queue, the bytes in flight and the size of a request. A full queue drops
+//! messages, which Raft retransmits. An append that exceeds a request is split.
 //!
-//! An application may serve its clients on the same port. Client connections are limited and peers do not count towards that limit, so
-//! peers can always connect. Neither do [exempt calls](GrpcServer::with_exempt_calls). A connection that makes no call is closed.
-//! [`Services`] holds the application's services, and can wrap them in middleware.
+//! An application may serve its clients on the same port. Client connections are limited and peers do not
+//! count towards that limit, so peers can always connect. Neither do [exempt
+//! calls](GrpcServer::with_exempt_calls). A connection that makes no call is closed. [`Services`] holds the
+//! application's services, and can wrap them in middleware.
 //!
 //! # Compression
 //!
-//! With the feature `zstd`, `GrpcNetwork::with_compression` compresses snapshots, and requests of 4 KiB to 4 MiB that hold appends. A
-//! receiver rejects data that expands beyond 4 MiB or its `message_bytes_max`. It uses zstd at level 1, which passes over
-//! incompressible data quickly.
+//! With the feature `zstd`, `GrpcNetwork::with_compression` compresses snapshots, and requests of 4 KiB to 4
+//! MiB that hold appends. A receiver rejects data that expands beyond 4 MiB or its `message_bytes_max`. It
+//! uses zstd at level 1, which passes over incompressible data quickly.
 //!
 //! # Security
 //!
-//! Without TLS, any process that reaches the port can impersonate a node. So a [`GrpcServer`] accepts plaintext only on loopback, unless
-//! you set [`GrpcConfig::insecure`]. The feature `tls` has mutual TLS. Certificates name a node and its cluster:
+//! Without TLS, any process that reaches the port can impersonate a node. So a [`GrpcServer`] accepts
+//! plaintext only on loopback, unless you set [`GrpcConfig::insecure`]. The feature `tls` has mutual TLS.
+//! Certificates name a node and its cluster:
 //!
 //! ```
 //! # #[cfg(feature = "tls")]
@@ -105,30 +108,34 @@
 //! | `client.counters.openconsensus` | a client of the application's own services |
 //! | `admin.counters.openconsensus` | a client that may also make admin calls |
 //!
-//! A service restricts its admin calls with [`is_admin`], which admins and nodes pass. A client or admin is never accepted as a peer.
+//! A service restricts its admin calls with [`is_admin`], which admins and nodes pass. A client or admin is
+//! never accepted as a peer.
 //!
-//! If node ids are generated, `Tls::with_shared_node_identity` makes peers verify `node.counters.openconsensus` instead of the name
-//! with the id. Any node's certificate can then act as any node.
+//! If node ids are generated, `Tls::with_shared_node_identity` makes peers verify
+//! `node.counters.openconsensus` instead of the name with the id. Any node's certificate can then act as any
+//! node.
 //!
-//! The wrong node at an address fails the TLS handshake or, with a shared node identity, the gRPC handshake. Changed files are
-//! reloaded without a restart, and open connections are verified again periodically. See `Tls`, `TlsConfig` and `TlsStatus`.
+//! The wrong node at an address fails the TLS handshake or, with a shared node identity, the gRPC handshake.
+//! Changed files are reloaded without a restart, and open connections are verified again periodically. See
+//! `Tls`, `TlsConfig` and `TlsStatus`.
 //!
-//! For another transport, such as a tunnel, implement [`Connector`]. A panic of a connector or resolver counts as a failed connection.
-//! [`GrpcService::into_server`] adds the service to any tonic
-//! server, and [`GrpcService::with_check`] verifies callers' ids against their certificates there. This crate sees neither the address
-//! nor the TLS settings of such a server, so it must authenticate its callers itself.
+//! For another transport, such as a tunnel, implement [`Connector`]. A panic of a connector or resolver
+//! counts as a failed connection. [`GrpcService::into_server`] adds the service to any tonic server, and
+//! [`GrpcService::with_check`] verifies callers' ids against their certificates there. This crate sees
+//! neither the address nor the TLS settings of such a server, so it must authenticate its callers itself.
 //!
 //! # Threads
 //!
 //! The transport runs on tokio. For a node on another runtime, [`with_tokio`] supplies a private thread.
 //!
-//! tonic needs types that are `Send`, so this crate does not build together with the feature `single-threaded` of the
-//! core.
+//! tonic needs types that are `Send`, so this crate does not build together with the feature
+//! `single-threaded` of the core.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
-// With `single-threaded`, one error replaces the crate. A plain `compile_error!` would be followed by dozens about `Send`.
+// With `single-threaded`, one error replaces the crate. A plain `compile_error!` would be followed by dozens
+// about `Send`.
 openconsensus::require_send! {
     include!("modules.rs");
 }

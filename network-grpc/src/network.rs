@@ -30,13 +30,13 @@ use crate::send::routes::Routes;
 use crate::send::snapshot::SnapshotTransfer;
 use crate::wire::handshake::LocalNode;
 
-/// The sending side of the transport. [`service`](Self::service) creates the receiving side. Cheap to clone. Clones
-/// share the connections, which close when the last clone and the last [`GrpcService`] are dropped.
+/// The sending side of the transport. [`service`](Self::service) creates the receiving side. Cheap to clone.
+/// Clones share the connections, which close when the last clone and the last [`GrpcService`] are dropped.
 ///
 /// Create one with [`with_codec`](Self::with_codec).
 ///
-/// There are two connections to each peer, opened on demand: one for appends, and one for all other messages. A
-/// snapshot transfer opens a third.
+/// There are two connections to each peer, opened on demand: one for appends, and one for all other messages.
+/// A snapshot transfer opens a third.
 pub struct GrpcNetwork<C: TypeConfig, K> {
     shared: Arc<Shared<C>>,
     codec: PhantomData<fn() -> K>,
@@ -55,10 +55,12 @@ pub(crate) struct Shared<C: TypeConfig> {
     alive: watch::Sender<()>,
 }
 
-/// An inbound call adds a peer only below this count, so that a caller cannot exhaust memory by claiming many ids.
+/// An inbound call adds a peer only below this count, so that a caller cannot exhaust memory by claiming many
+/// ids.
 const PEERS_MAX: usize = 4096;
 
-/// From this count on, each new peer displaces those that are no longer in use. They have probably left the cluster.
+/// From this count on, each new peer displaces those that are no longer in use. They have probably left the
+/// cluster.
 const UNUSED_PEERS_MAX: usize = 128;
 
 /// Why a [`GrpcNetwork`] cannot be created. No task has been started.
@@ -82,7 +84,8 @@ where
     // The compiler quotes the next line if it cannot infer the codec.
     K: EntryCodec<C>, // Name the codec: `GrpcNetwork::with_codec(config, id, MessagePackCodec)`.
 {
-    /// Creates the network of node `id`, with the codec of its stores: `MessagePackCodec` for a new application.
+    /// Creates the network of node `id`, with the codec of its stores: `MessagePackCodec` for a new
+    /// application.
     ///
     /// Its tasks run on the current tokio runtime. On another runtime, call it through
     /// [`with_tokio`](crate::with_tokio).
@@ -116,12 +119,14 @@ where
         Self::start(config, Some(Arc::new(connector)), id)
     }
 
-    /// Overrides the addresses in the membership, for all clones of this network. A membership change needs a quorum, so this is how
-    /// a cluster recovers when most of its addresses have changed. It also suits service discovery and tunnels.
+    /// Overrides the addresses in the membership, for all clones of this network. A membership change needs a
+    /// quorum, so this is how a cluster recovers when most of its addresses have changed. It also suits
+    /// service discovery and tunnels.
     ///
-    /// `resolver` gets the peer's id (on a [`Host`](openconsensus::Host), the host id) and its `host:port` in the membership. It returns
-    /// the `host:port` to dial instead, or `None`. It is called before every connection attempt and must not block. A changed result
-    /// closes no working connection, and an empty one fails the attempt without a warning.
+    /// `resolver` gets the peer's id (on a [`Host`](openconsensus::Host), the host id) and its `host:port` in
+    /// the membership. It returns the `host:port` to dial instead, or `None`. It is called before every
+    /// connection attempt and must not block. A changed result closes no working connection, and an empty one
+    /// fails the attempt without a warning.
     ///
     /// ```
     /// # use std::collections::BTreeMap;
@@ -141,9 +146,11 @@ where
         self
     }
 
-    /// Compresses snapshots and large appends with zstd, for all clones of this network. Call it before the node starts.
+    /// Compresses snapshots and large appends with zstd, for all clones of this network. Call it before the
+    /// node starts.
     ///
-    /// It applies to each peer that was built with the feature `zstd`, whether or not that peer compresses too. Other peers get plain data.
+    /// It applies to each peer that was built with the feature `zstd`, whether or not that peer compresses
+    /// too. Other peers get plain data.
     #[cfg(feature = "zstd")]
     #[must_use]
     pub fn with_compression(self) -> Self {
@@ -173,17 +180,18 @@ where
     /// Creates the receiving side, which delivers inbound messages to `receiver`, usually a
     /// [`Raft`](openconsensus::Raft). From now on the network also reports unreachable peers to `receiver`.
     ///
-    /// The service holds `receiver` until it is [closed](GrpcService::close) or dropped, and the network holds only a
-    /// weak reference. A node passed as a [`Raft`](openconsensus::Raft) therefore stops once the service is closed and
-    /// the application has dropped its handles. A node passed through [`downgrade`](openconsensus::Raft::downgrade)
-    /// stops when the application drops its handles.
+    /// The service holds `receiver` until it is [closed](GrpcService::close) or dropped, and the network
+    /// holds only a weak reference. A node passed as a [`Raft`](openconsensus::Raft) therefore stops once the
+    /// service is closed and the application has dropped its handles. A node passed through
+    /// [`downgrade`](openconsensus::Raft::downgrade) stops when the application drops its handles.
     pub fn service(&self, receiver: impl Receiver<C>) -> GrpcService<C, K> {
         let receiver: Arc<dyn Receiver<C>> = Arc::new(receiver);
         self.shared.reporter.attach(Arc::downgrade(&receiver));
         GrpcService::new(self.shared.clone(), receiver)
     }
 
-    /// The status of every peer that this node has sent to or received from. Of more than 128, those that are no longer in use are dropped.
+    /// The status of every peer that this node has sent to or received from. Of more than 128, those that are
+    /// no longer in use are dropped.
     pub fn peers(&self) -> BTreeMap<C::NodeId, PeerStatus> {
         self.shared.peers().iter().map(|(id, peer)| (*id, peer.status())).collect()
     }
@@ -262,8 +270,8 @@ where
         };
         let (routes, peer) = self.route(peer, node.endpoint());
         if routes.is_connected_elsewhere(&peer) && peer.link(Lane::Urgent).has_failed() {
-            // The lane does not report this peer as unreachable, so the node will not fall back to the inbound route by
-            // itself.
+            // The lane does not report this peer as unreachable, so the node will not fall back to the
+            // inbound route by itself.
             self.shared.calls.respond(peer.id, &messages);
         }
         if !messages.iter().all(Message::is_bulk) {

@@ -3,9 +3,9 @@
 //! 1. `listener` runs the HTTP/2 server. `socket` holds its port.
 //! 2. `admission` limits the connections.
 //! 3. `router` dispatches the call to the Raft service or to a service of the application.
-//! 4. `raft_service` checks the handshake, decodes messages and delivers them to the node. `calls` keeps each lane in
-//!    order across reconnections, `snapshot` verifies snapshot data, and `undecodable` handles entries that this build
-//!    cannot decode.
+//! 4. `raft_service` checks the handshake, decodes messages and delivers them to the node. `calls` keeps each
+//!    lane in order across reconnections, `snapshot` verifies snapshot data, and `undecodable` handles
+//!    entries that this build cannot decode.
 //!
 //! `rejections` records the callers that were rejected at any step.
 

@@ -3,11 +3,11 @@
 use async_compat::CompatExt as _;
 use futures::FutureExt as _;
 
-/// Calls `create` in the current tokio runtime or, if there is none, in a private one. That runtime has one thread, which starts on first
-/// use and serves the whole process.
+/// Calls `create` in the current tokio runtime or, if there is none, in a private one. That runtime has one
+/// thread, which starts on first use and serves the whole process.
 ///
-/// Create a [`GrpcNetwork`](crate::GrpcNetwork) through it to run a node on smol or any other runtime. The network and
-/// [`GrpcServer`](crate::GrpcServer) then work from any thread.
+/// Create a [`GrpcNetwork`](crate::GrpcNetwork) through it to run a node on smol or any other runtime. The
+/// network and [`GrpcServer`](crate::GrpcServer) then work from any thread.
 ///
 /// ```
 /// # use openconsensus::{EntryCodec, MessagePackCodec, TypeConfig};

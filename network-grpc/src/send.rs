@@ -2,7 +2,8 @@
 //!
 //! 1. `routes` selects the `peer` state for the recipient's address.
 //! 2. The message waits in the `queue` of one of the two lanes: urgent or bulk.
-//! 3. The `lane` task keeps a call open, and reconnects with backoff. `reporter` tells the node about failures.
+//! 3. The `lane` task keeps a call open, and reconnects with backoff. `reporter` tells the node about
+//!    failures.
 //! 4. `frames` packs queued messages into the requests of that call.
 //!
 //! `snapshot` sends each snapshot over a separate connection.

@@ -1,8 +1,8 @@
 //! `Tls`: mutual TLS between nodes, and between nodes and their clients.
 //!
-//! rustls checks the issuer, validity period and revocation on both sides. The connecting side also checks the node's
-//! name in the handshake. The accepting side learns the caller's id later, so [`Credentials`] checks it at the start of
-//! each call.
+//! rustls checks the issuer, validity period and revocation on both sides. The connecting side also checks
+//! the node's name in the handshake. The accepting side learns the caller's id later, so [`Credentials`]
+//! checks it at the start of each call.
 
 mod accept;
 mod certificate;
@@ -48,23 +48,23 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The files and settings of mutual TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// The cluster name, as in [`GrpcConfig`](crate::GrpcConfig). It is part of the names in certificates, so only lowercase ASCII
-    /// letters, digits and hyphens are allowed.
+    /// The cluster name, as in [`GrpcConfig`](crate::GrpcConfig). It is part of the names in certificates, so
+    /// only lowercase ASCII letters, digits and hyphens are allowed.
     pub cluster: String,
     /// A PEM file with the certificate of this node or client, followed by any intermediate certificates.
     pub cert: PathBuf,
     /// A PEM file with the unencrypted private key of that certificate.
     pub key: PathBuf,
-    /// A file with the trusted CA certificates and any certificate revocation lists (CRLs), in PEM or DER, in any order.
-    /// Explanatory text is ignored; truncated or unrecognised encoded content is an error.
+    /// A file with the trusted CA certificates and any certificate revocation lists (CRLs), in PEM or DER, in
+    /// any order. Explanatory text is ignored; truncated or unrecognised encoded content is an error.
     pub ca: PathBuf,
-    /// Whether to accept plaintext connections, and to fall back to plaintext for nodes without TLS. Such connections are not
-    /// authenticated: use this only while migrating a running cluster to TLS. Beyond loopback, it needs
-    /// [`GrpcConfig::insecure`](crate::GrpcConfig::insecure). Default `false`.
+    /// Whether to accept plaintext connections, and to fall back to plaintext for nodes without TLS. Such
+    /// connections are not authenticated: use this only while migrating a running cluster to TLS. Beyond
+    /// loopback, it needs [`GrpcConfig::insecure`](crate::GrpcConfig::insecure). Default `false`.
     pub optional: bool,
-    /// The interval at which the certificates of open connections are verified again, and so the longest delay of a revocation or an
-    /// expiry. Connections are also replaced within it where possible, but no call is cut while the certificates are valid.
-    /// 1000 to 2,592,000,000; default 600,000 (ten minutes).
+    /// The interval at which the certificates of open connections are verified again, and so the longest
+    /// delay of a revocation or an expiry. Connections are also replaced within it where possible, but no
+    /// call is cut while the certificates are valid. 1000 to 2,592,000,000; default 600,000 (ten minutes).
     pub connection_age_ms_max: u64,
 }
 
@@ -99,8 +99,8 @@ impl TlsConfig {
     }
 }
 
-/// Mutual TLS for a [`GrpcServer`](crate::GrpcServer), for a [`GrpcNetwork`](crate::GrpcNetwork) (as its [`Connector`]) and for
-/// clients. Cheap to clone.
+/// Mutual TLS for a [`GrpcServer`](crate::GrpcServer), for a [`GrpcNetwork`](crate::GrpcNetwork) (as its
+/// [`Connector`]) and for clients. Cheap to clone.
 ///
 /// Certificates identify their owners by [`Subject`], not by host name or address.
 ///
@@ -118,14 +118,14 @@ impl TlsConfig {
 ///
 /// # Chains
 ///
-/// Every CA of a chain must be within its validity period, unrevoked and allowed to sign, including those in the CA file. An
-/// intermediate CA there is trusted by itself only if its issuer is absent.
+/// Every CA of a chain must be within its validity period, unrevoked and allowed to sign, including those in
+/// the CA file. An intermediate CA there is trusted by itself only if its issuer is absent.
 ///
 /// # Revocation
 ///
-/// Append the CRL to [`TlsConfig::ca`]. A certificate is rejected if any CRL in the file, even an expired one, lists it or its
-/// intermediate CA. Each CRL adds a chain verification to every handshake, so remove superseded ones. CRLs are matched to CAs by
-/// subject name, so CAs with CRLs need distinct names.
+/// Append the CRL to [`TlsConfig::ca`]. A certificate is rejected if any CRL in the file, even an expired
+/// one, lists it or its intermediate CA. Each CRL adds a chain verification to every handshake, so remove
+/// superseded ones. CRLs are matched to CAs by subject name, so CAs with CRLs need distinct names.
 #[doc(alias("mTLS", "CRL", "revocation"))]
 #[derive(Clone)]
 pub struct Tls {
@@ -161,14 +161,16 @@ impl Tls {
         Ok(Self { shared, has_shared_node_identity: false })
     }
 
-    /// Requires only [`Subject::AnyNode`] of peers, in both directions, instead of the name with their id. Use it where ids are
-    /// generated after the certificates are issued.
+    /// Requires only [`Subject::AnyNode`] of peers, in both directions, instead of the name with their id.
+    /// Use it where ids are generated after the certificates are issued.
     ///
-    /// The holder of any node's certificate can then act as any node of the cluster. The gRPC handshake and the store ids still detect
-    /// a wrong node at an address, and the certificate of a client or admin is still rejected.
+    /// The holder of any node's certificate can then act as any node of the cluster. The gRPC handshake and
+    /// the store ids still detect a wrong node at an address, and the certificate of a client or admin is
+    /// still rejected.
     ///
-    /// The setting applies to the returned value and its clones. Earlier clones share the loaded files and the
-    /// [`status`](Self::status) with it, but stay strict, so call this before you pass the value to the server and the network.
+    /// The setting applies to the returned value and its clones. Earlier clones share the loaded files and
+    /// the [`status`](Self::status) with it, but stay strict, so call this before you pass the value to the
+    /// server and the network.
     #[must_use]
     pub fn with_shared_node_identity(self) -> Self {
         Self { has_shared_node_identity: true, ..self }
@@ -184,12 +186,13 @@ impl Tls {
         &self.shared.config
     }
 
-    /// Checks that the local certificate names `subject`, and that neither it nor its CA is expired or revoked. Call it at start-up:
-    /// otherwise the node starts, and its peers reject every call. An issuer that the CA file lacks only logs a warning, because the
-    /// peers may have other CA files.
+    /// Checks that the local certificate names `subject`, and that neither it nor its CA is expired or
+    /// revoked. Call it at start-up: otherwise the node starts, and its peers reject every call. An issuer
+    /// that the CA file lacks only logs a warning, because the peers may have other CA files.
     ///
-    /// The [admin name](admin_dns_name) passes for [`Subject::Client`]. With a shared node identity, both node subjects check what
-    /// peers then require: the name of [`Subject::AnyNode`], for server and client authentication.
+    /// The [admin name](admin_dns_name) passes for [`Subject::Client`]. With a shared node identity, both
+    /// node subjects check what peers then require: the name of [`Subject::AnyNode`], for server and client
+    /// authentication.
     ///
     /// # Errors
     ///
@@ -206,8 +209,8 @@ impl Tls {
         loaded.check_own(self.config(), subject, sides)
     }
 
-    /// Connects a client of the application's own services to the node at `endpoint`, whose scheme must be `http`. The channel
-    /// reconnects automatically.
+    /// Connects a client of the application's own services to the node at `endpoint`, whose scheme must be
+    /// `http`. The channel reconnects automatically.
     ///
     /// [`Dialer`](crate::Dialer) adds a keepalive that tolerates slow links.
     ///
@@ -324,9 +327,9 @@ impl Tls {
         let loaded = self.loaded().await.map_err(OpenError::Unreachable)?;
         let stream = self.shared.tcp.open(address).await.map_err(OpenError::Unreachable)?;
         let mut stream = loaded.connector().connect(name, stream).await.map_err(OpenError::Handshake)?;
-        // In TLS 1.3 the server verifies the client's certificate after the client has finished its handshake. An
-        // HTTP/2 server sends first, so its first bytes show that it accepted the certificate. Waiting for them reports
-        // a rejection before any request is sent.
+        // In TLS 1.3 the server verifies the client's certificate after the client has finished its
+        // handshake. An HTTP/2 server sends first, so its first bytes show that it accepted the certificate.
+        // Waiting for them reports a rejection before any request is sent.
         let first = stream.fill_buf().await.map_err(OpenError::Handshake)?;
         if first.is_empty() {
             return Err(OpenError::Handshake(io::ErrorKind::UnexpectedEof.into()));

@@ -1,9 +1,11 @@
 //! Executes the engine's effects. The driver owns queues, timers and tasks, but implements no Raft rule.
 //!
-//! A node is a passive replica that a worker visits. The worker polls the log storage directly. Snapshots, reads for lagging peers,
-//! and an `apply` that may block run in tasks on demand. A store error or a panic stops only its node.
+//! A node is a passive replica that a worker visits. The worker polls the log storage directly. Snapshots,
+//! reads for lagging peers, and an `apply` that may block run in tasks on demand. A store error or a panic
+//! stops only its node.
 //!
-//! Each module imports only from earlier ones: `write`, `shared`, `snapshot`, `stores`, `recovery`, `hosting`, `round`, `replica`, `worker`, `start`.
+//! Each module imports only from earlier ones: `write`, `shared`, `snapshot`, `stores`, `recovery`,
+//! `hosting`, `round`, `replica`, `worker`, `start`.
 
 #[cfg(test)]
 pub(crate) mod fakes;

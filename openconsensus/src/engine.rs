@@ -1,10 +1,11 @@
 //! The sans-I/O Raft algorithm: no async, clock, I/O or channels, and no randomness except a seed.
 //!
-//! An [`Engine`] is one node. [`Engine::step`] takes its inputs, [`Engine::take_effects`] returns the work to do, and
-//! [`Engine::next_deadline`] says when [`Input::Timeout`] is due. The same inputs at the same times give the same effects.
+//! An [`Engine`] is one node. [`Engine::step`] takes its inputs, [`Engine::take_effects`] returns the work to
+//! do, and [`Engine::next_deadline`] says when [`Input::Timeout`] is due. The same inputs at the same times
+//! give the same effects.
 //!
-//! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop, read [`driving`].
-//! [The book](crate::guide::raft_rs) maps the names of raft-rs and etcd/raft to this API.
+//! [`Raft`](crate::Raft) drives an engine with real tasks and clocks. To drive one from your own event loop,
+//! read [`driving`]. [The book](crate::guide::raft_rs) maps the names of raft-rs and etcd/raft to this API.
 
 pub mod driving;
 mod effects;
@@ -28,7 +29,7 @@ pub use protocol::{Engine, WriteHold};
 pub use crate::config::ValidConfig;
 
 pub(crate) use features::catch_up::patience as catch_up_patience;
-pub(crate) use features::compaction::Held;
+pub(crate) use features::compaction::Retained;
 pub(crate) use features::policy::{Period, Store};
 pub(crate) use features::schemas::{Verdict, rules as schema_rules};
 use fingerprint::fingerprint;

@@ -19,8 +19,8 @@ const USUAL_CHUNKS_MAX: usize = 16;
 
 /// A view of consecutive entries that is cheap to clone and slice.
 ///
-/// The entry cache, messages, log storage and state machine share one allocation per batch. Indexes are consecutive and
-/// terms never decrease.
+/// The entry cache, messages, log storage and state machine share one allocation per batch. Indexes are
+/// consecutive and terms never decrease.
 pub struct Entries<C: TypeConfig> {
     repr: Repr<C>,
 }
@@ -244,7 +244,8 @@ impl<C: TypeConfig> Entries<C> {
         self.slice(from..Index::MAX)
     }
 
-    /// The longest prefix within `bytes_max`, but at least one entry, so that an oversized entry can still be sent.
+    /// The longest prefix within `bytes_max`, but at least one entry, so that an oversized entry can still be
+    /// sent.
     pub fn limit_bytes(&self, bytes_max: u64) -> Self {
         let mut sum = 0_u64;
         for chunk in self.chunks() {
@@ -263,8 +264,8 @@ impl<C: TypeConfig> Entries<C> {
         self.clone()
     }
 
-    /// A subsequence that includes the first entry, the first entry of each term, and every membership entry. Callers
-    /// that track only terms and memberships can skip the other entries.
+    /// A subsequence that includes the first entry, the first entry of each term, and every membership entry.
+    /// Callers that track only terms and memberships can skip the other entries.
     #[inline]
     pub(crate) fn notable(&self) -> impl Iterator<Item = &Entry<C>> {
         self.chunks().iter().flat_map(Chunk::notable)
@@ -296,8 +297,8 @@ impl<C: TypeConfig> Entries<C> {
         self.sum(Chunk::size_bytes)
     }
 
-    /// Takes the commands out, so that they can be appended under new log ids. Returns `None` if another view shares
-    /// the allocation, the view spans several allocations, or an entry has no command.
+    /// Takes the commands out, so that they can be appended under new log ids. Returns `None` if another view
+    /// shares the allocation, the view spans several allocations, or an entry has no command.
     pub(crate) fn into_commands(self) -> Option<Commands<C>> {
         let Repr::One(chunk) = self.repr else { return None };
         let mut commands = Commands::default();
@@ -340,7 +341,8 @@ impl<C: TypeConfig> From<Vec<Entry<C>>> for Entries<C> {
     ///
     /// # Panics
     ///
-    /// If the indexes are not consecutive or a term decreases. So does `try_from`; a decoder uses [`Entries::try_new`].
+    /// If the indexes are not consecutive or a term decreases. So does `try_from`; a decoder uses
+    /// [`Entries::try_new`].
     fn from(entries: Vec<Entry<C>>) -> Self {
         if entries.is_empty() {
             return Self::empty();

@@ -8,8 +8,8 @@
 
 /// Declares one module per chapter, from the copy whose links `build.rs` has rewritten.
 ///
-/// The chapters' examples need the companion crates, on which this crate cannot depend. `openconsensus-internal-tests` therefore
-/// tests them, and they are omitted from this crate's doc tests.
+/// The chapters' examples need the companion crates, on which this crate cannot depend.
+/// `openconsensus-internal-tests` therefore tests them, and they are omitted from this crate's doc tests.
 macro_rules! chapters {
     ($($chapter:ident)*) => {$(
         #[cfg_attr(not(doctest), doc = include_str!(concat!(env!("OUT_DIR"), "/", stringify!($chapter), ".md")))]

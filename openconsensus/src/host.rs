@@ -50,8 +50,8 @@ use waiting::{STORES_ARE_BUSY, Waiting};
 /// How many groups a starting host opens concurrently, to overlap their disk I/O.
 const CONCURRENT_OPENS_MAX: usize = 64;
 
-/// For how many stall timeouts a starting host waits for the next group to open. An open may restore a whole state, so it gets more
-/// time than a write.
+/// For how many stall timeouts a starting host waits for the next group to open. An open may restore a whole
+/// state, so it gets more time than a write.
 const OPEN_STALL_TIMEOUTS: u32 = 6;
 
 /// More workers would make batches smaller.
@@ -59,20 +59,23 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 
 /// A Multi-Raft host, which runs nodes of up to thousands of groups in one process.
 ///
-/// Each group has its own leader, log and state machine, and [`open`](Self::open) returns its local [`Raft`]. Groups
-/// share connections and failure detection. Idle groups [quiesce](crate::RaftMetrics::is_resting), and one heartbeat
-/// per pair of hosts replaces theirs.
+/// Each group has its own leader, log and state machine, and [`open`](Self::open) returns its local [`Raft`].
+/// Groups share connections and failure detection. Idle groups [quiesce](crate::RaftMetrics::is_resting), and
+/// one heartbeat per pair of hosts replaces theirs.
 ///
 /// A host is identified by a node id, and [`TypeConfig::host`] maps nodes to hosts.
 ///
-/// Cheap to clone and usable from [any task, thread or executor](crate::guide::custom_parts#calling-from-other-threads).
-/// Dropping the last clone stops all nodes that have no other handle, once no open or removal is in progress.
+/// Cheap to clone and usable from [any task, thread or
+/// executor](crate::guide::custom_parts#calling-from-other-threads). Dropping the last clone stops all nodes
+/// that have no other handle, once no open or removal is in progress.
 ///
-/// See [the guide](crate::guide::groups), including its [known limitations](crate::guide::groups#known-limitations).
+/// See [the guide](crate::guide::groups), including its [known
+/// limitations](crate::guide::groups#known-limitations).
 ///
 /// # Cancelling and repeating calls
 ///
-/// Every call is safe to cancel and to repeat. `start` and `shutdown` then behave like [those of a node](Raft#cancelling-and-repeating-calls).
+/// Every call is safe to cancel and to repeat. `start` and `shutdown` then behave like [those of a
+/// node](Raft#cancelling-and-repeating-calls).
 ///
 /// | call | after it is cancelled | when it is repeated |
 /// | --- | --- | --- |
@@ -91,7 +94,8 @@ struct Inner<C: TypeConfig> {
     /// A node is removed only once its stores are closed, or while its group is in `opening`.
     nodes: RwLock<BTreeMap<GroupId, Raft<C>>>,
     stored: Mutex<BTreeMap<GroupId, Stored<C>>>,
-    /// The nodes whose [`Groups::open`] has failed, and may have left stores that `stored` lacks, with their application data.
+    /// The nodes whose [`Groups::open`] has failed, and may have left stores that `stored` lacks, with their
+    /// application data.
     unopened: Mutex<Unopened<C::NodeId>>,
     /// The latest invited node that found its group occupied, so that a repeated invitation is logged once.
     blocked: Mutex<BTreeMap<GroupId, C::NodeId>>,
@@ -127,17 +131,18 @@ impl<C: TypeConfig> Host<C> {
     /// Starts host `id` and all nodes that have stores here. A node that fails to open is logged and skipped;
     /// [`open`](Self::open) retries it and returns the error.
     ///
-    /// One hung store must not keep the other groups from serving. So if a node runs, and no further one has opened for six
-    /// [stall timeouts](crate::Tuning::write_stall_timeout_ms), the call returns. The remaining nodes start once their stores
-    /// respond. Until then [`get`](Self::get) returns `None`, and `open` waits. After one stall timeout, the call logs `raft.host.waiting`
-    /// with the group.
+    /// One hung store must not keep the other groups from serving. So if a node runs, and no further one has
+    /// opened for six [stall timeouts](crate::Tuning::write_stall_timeout_ms), the call returns. The
+    /// remaining nodes start once their stores respond. Until then [`get`](Self::get) returns `None`, and
+    /// `open` waits. After one stall timeout, the call logs `raft.host.waiting` with the group.
     ///
-    /// All nodes use `config`. With thousands of groups, use an election timeout of 500 ms or more, since a host
-    /// failure starts many elections at once.
+    /// All nodes use `config`. With thousands of groups, use an election timeout of 500 ms or more, since a
+    /// host failure starts many elections at once.
     ///
     /// # Errors
     ///
-    /// `config` is invalid, the stores [belong to another host](StartError::WrongId), or [`Groups::load`] fails.
+    /// `config` is invalid, the stores [belong to another host](StartError::WrongId), or [`Groups::load`]
+    /// fails.
     pub async fn start<R, N, G>(
         id: C::NodeId,
         config: Config,
@@ -265,7 +270,8 @@ impl<C: TypeConfig> Host<C> {
         self.inner.id
     }
 
-    /// The local node of `group`, even if it has [stopped](crate::RaftMetrics::fatal). [`open`](Self::open) restarts it.
+    /// The local node of `group`, even if it has [stopped](crate::RaftMetrics::fatal). [`open`](Self::open)
+    /// restarts it.
     pub fn get(&self, group: GroupId) -> Option<Raft<C>> {
         self.inner.nodes().get(&group).cloned()
     }
@@ -275,29 +281,32 @@ impl<C: TypeConfig> Host<C> {
         self.inner.nodes().iter().map(|(group, raft)| (*group, raft.clone())).collect()
     }
 
-    /// Returns node `id` of `group`. Starts or restarts it and creates its stores as needed. A new node waits to be
-    /// [initialized](Raft::initialize) or added. Nodes that a remote leader adds open automatically: see
-    /// [`Groups::invited`].
+    /// Returns node `id` of `group`. Starts or restarts it and creates its stores as needed. A new node waits
+    /// to be [initialized](Raft::initialize) or added. Nodes that a remote leader adds open automatically:
+    /// see [`Groups::invited`].
     ///
     /// It waits for as long as the stores take, and logs `raft.host.waiting` after the stall timeout.
     ///
     /// # Errors
     ///
-    /// The stores cannot be opened, the group has another node here, or this node was removed here. Other groups are unaffected.
+    /// The stores cannot be opened, the group has another node here, or this node was removed here. Other
+    /// groups are unaffected.
     pub async fn open(&self, group: GroupId, id: C::NodeId) -> Result<Raft<C>, OpenError<C>> {
         self.open_with_data(group, id, &[]).await
     }
 
-    /// Like [`open`](Self::open), and gives a new node its application data: what a host must know to open the group's state machine,
-    /// such as a tenant's name. An existing node keeps the data that it was created with.
+    /// Like [`open`](Self::open), and gives a new node its application data: what a host must know to open
+    /// the group's state machine, such as a tenant's name. An existing node keeps the data that it was
+    /// created with.
     ///
-    /// The node's invitations carry the data, so each node that it adds is created with the same. It is not in the log, and never changes.
-    /// The stores must [keep it](Groups::open_with_data), as the supplied ones do.
+    /// The node's invitations carry the data, so each node that it adds is created with the same. It is not
+    /// in the log, and never changes. The stores must [keep it](Groups::open_with_data), as the supplied ones
+    /// do.
     ///
     /// # Errors
     ///
-    /// `data` exceeds [`APPLICATION_DATA_BYTES_MAX`](crate::APPLICATION_DATA_BYTES_MAX), the node is no member yet and has other
-    /// data, or as for `open`.
+    /// `data` exceeds [`APPLICATION_DATA_BYTES_MAX`](crate::APPLICATION_DATA_BYTES_MAX), the node is no
+    /// member yet and has other data, or as for `open`.
     pub async fn open_with_data(
         &self,
         group: GroupId,
@@ -364,10 +373,11 @@ impl<C: TypeConfig> Host<C> {
         WeakHost { inner: Arc::downgrade(&self.inner) }
     }
 
-    /// Stops all nodes, like [`Raft::shutdown`], and waits until their stores are closed. The host cannot be used
-    /// again.
+    /// Stops all nodes, like [`Raft::shutdown`], and waits until their stores are closed. The host cannot be
+    /// used again.
     ///
-    /// A hung store keeps the call from returning. It logs `raft.host.waiting` with the groups after the stall timeout.
+    /// A hung store keeps the call from returning. It logs `raft.host.waiting` with the groups after the
+    /// stall timeout.
     pub async fn shutdown(&self) {
         let stop = std::mem::DropGuard::new((), |()| {
             self.inner.is_closed.store(true, Ordering::Relaxed);
@@ -425,8 +435,8 @@ impl<C: TypeConfig> Inner<C> {
     }
 
     fn find(&self, group: GroupId) -> Found<C> {
-        // Hold this lock while reading `nodes`. An opened node enters `nodes` before it leaves `opening`, so it is
-        // found in at least one.
+        // Hold this lock while reading `nodes`. An opened node enters `nodes` before it leaves `opening`, so
+        // it is found in at least one.
         let mut opening = lock(&self.opening);
         let running = self.nodes().get(&group).filter(|raft| !raft.has_stopped()).cloned();
         if let Some(raft) = running {
@@ -450,7 +460,8 @@ impl<C: TypeConfig> Inner<C> {
     fn opened(&self, group: GroupId, result: &Result<Raft<C>, OpenError<C>>) {
         if let Ok(raft) = result {
             {
-                // Under this lock, so that the node misses no change of the wait, and gets no request before this.
+                // Under this lock, so that the node misses no change of the wait, and gets no request before
+                // this.
                 let mut nodes = self.nodes_mut();
                 self.limit_start_wait(group, raft);
                 nodes.insert(group, raft.clone());

@@ -1,4 +1,5 @@
-//! Raft consensus: a replicated log that applies the same commands, in the same order, on every node of a cluster.
+//! Raft consensus: a replicated log that applies the same commands, in the same order, on every node of a
+//! cluster.
 //!
 //! A node is a [`Raft<C>`](Raft), where the [`TypeConfig`] `C` names your command, response, node id and
 //! address. [`Raft::start`] assembles it from three parts. Take each from a companion crate, or write your

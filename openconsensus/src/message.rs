@@ -1,7 +1,7 @@
 //! Messages between nodes.
 //!
-//! Messages, including responses, are one-way and may be lost, duplicated or reordered. Each carries its sender's term.
-//! Responses carry their request's id, and stale ones are dropped.
+//! Messages, including responses, are one-way and may be lost, duplicated or reordered. Each carries its
+//! sender's term. Responses carry their request's id, and stale ones are dropped.
 
 mod clock;
 mod compare;
@@ -34,20 +34,22 @@ pub use snapshot::{InstallSnapshot, InstallSnapshotResponse, ReceivedSnapshot, S
 pub use transfer::{TransferRejection, TransferStatus};
 pub use write::{WriteRejection, WriteResult};
 
-/// Marks the id of an `IdentityRequest` to a node that is or was a member. The other bits are 0, or the index of a sole voter's membership.
+/// Marks the id of an `IdentityRequest` to a node that is or was a member. The other bits are 0, or the index
+/// of a sole voter's membership.
 pub(crate) const QUERY: u64 = 1 << 63;
 
 /// A message between two nodes. The network knows its sender and receiver.
 ///
-/// Its [byte form](crate::ByteForm) and its serde form are versioned. In the byte form, a node ignores the messages and fields that a
-/// later release adds.
+/// Its [byte form](crate::ByteForm) and its serde form are versioned. In the byte form, a node ignores the
+/// messages and fields that a later release adds.
 #[derive(Clone, Debug)]
 pub struct Message<C: TypeConfig> {
     /// The intended cluster and store. Any other rejects the message.
     pub recipient: Recipient,
     /// The sending and receiving nodes, if the network connects [hosts](crate::Host).
     pub route: Option<Route<C>>,
-    /// The sender's current term. A pre-vote carries it too, and not the next term, in which the sender would campaign.
+    /// The sender's current term. A pre-vote carries it too, and not the next term, in which the sender would
+    /// campaign.
     pub term: Term,
     /// The payload.
     pub body: Body<C>,
@@ -72,8 +74,8 @@ pub struct Route<C: TypeConfig> {
 
 /// The payload of a [`Message`].
 ///
-/// In the Raft paper the first two are RequestVote and its result, the next three AppendEntries and its result;
-/// etcd/raft calls them MsgPreVote/MsgVote, MsgApp and MsgHeartbeat.
+/// In the Raft paper the first two are RequestVote and its result, the next three AppendEntries and its
+/// result; etcd/raft calls them MsgPreVote/MsgVote, MsgApp and MsgHeartbeat.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -124,10 +126,11 @@ pub enum Body<C: TypeConfig> {
     Heartbeat {
         /// The heartbeat round, echoed in the response. Confirms reads and leadership.
         round: u64,
-        /// The last committed entry. The receiver adopts it only if its log contains this entry (Log Matching).
+        /// The last committed entry. The receiver adopts it only if its log contains this entry (Log
+        /// Matching).
         commit: LogId,
-        /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is none or the
-        /// leader no longer knows its term. A receiver that lacks this entry has lost data.
+        /// The last entry that the receiver has acknowledged to this leader, or [`LogId::ZERO`] if there is
+        /// none or the leader no longer knows its term. A receiver that lacks this entry has lost data.
         matched: LogId,
         /// The leader's [`HardState::clock_epoch`](crate::HardState::clock_epoch).
         #[cfg_attr(feature = "serde", serde(rename = "forfeited_ms"))]
@@ -137,8 +140,8 @@ pub enum Body<C: TypeConfig> {
     HeartbeatResponse {
         /// As in the heartbeat.
         round: u64,
-        /// The lease promise: for this long after receiving the heartbeat, the sender helps elect no other node, except
-        /// in a transfer by this leader. 0 promises nothing.
+        /// The lease promise: for this long after receiving the heartbeat, the sender helps elect no other
+        /// node, except in a transfer by this leader. 0 promises nothing.
         promise_ms: u64,
         /// The sender's election timeout, to which the leader adapts its heartbeats. 0 if unknown.
         election_timeout_ms: u64,
@@ -169,7 +172,8 @@ pub enum Body<C: TypeConfig> {
     WriteRequest {
         /// A random id for this run of the sender.
         process: u64,
-        /// The request id, increasing within a run and echoed in the response. It also tells whether the request may overtake earlier ones.
+        /// The request id, increasing within a run and echoed in the response. It also tells whether the
+        /// request may overtake earlier ones.
         number: u64,
         /// The precondition. Boxed to keep messages small.
         condition: Option<Box<Condition>>,
@@ -210,7 +214,8 @@ pub enum Body<C: TypeConfig> {
     },
     /// The leader asks the receiver to campaign at once (thesis 3.10, TimeoutNow).
     TimeoutNow,
-    /// The target of a transfer cannot campaign now: it does not vote, its disk is stalled, or a snapshot is being installed.
+    /// The target of a transfer cannot campaign now: it does not vote, its disk is stalled, or a snapshot is
+    /// being installed.
     TimeoutNowDeclined,
     /// A leadership transfer forwarded to the leader.
     TransferRequest {
@@ -237,7 +242,8 @@ pub enum Body<C: TypeConfig> {
     TransferAborted,
     /// The leader invites the receiver to show in a trial election that the others could do without it.
     TrialInvitation {
-        /// Whether the receiver should take over. Otherwise it only shows that the others could elect a successor.
+        /// Whether the receiver should take over. Otherwise it only shows that the others could elect a
+        /// successor.
         is_to_lead: bool,
     },
     /// A follower tests its reach. The receiver responds if it accepts entries, and changes nothing.
@@ -252,7 +258,8 @@ pub enum Body<C: TypeConfig> {
     },
     /// A follower has passed a trial election, and asks the leader to make way. The leader may ignore that.
     LeadershipClaim {
-        /// Whether it asks by its [election priority](crate::TypeConfig::election_priority), and not by invitation.
+        /// Whether it asks by its [election priority](crate::TypeConfig::election_priority), and not by
+        /// invitation.
         is_by_priority: bool,
     },
     /// A new leader that lacks zones asks for the commit index of its predecessor.
@@ -281,7 +288,8 @@ pub enum Body<C: TypeConfig> {
     },
     /// The response to a `SpeedRequest`.
     Speed(Speed),
-    /// Requests the identity of a node, which may belong to any cluster or none. On a host, it is the invitation that opens the node.
+    /// Requests the identity of a node, which may belong to any cluster or none. On a host, it is the
+    /// invitation that opens the node.
     IdentityRequest {
         /// The request id, echoed in the response. If its highest bit is set, the request invites no node.
         request_id: u64,
@@ -301,14 +309,16 @@ pub enum Body<C: TypeConfig> {
     },
     /// A member that does not campaign has lost its leader, and asks whether it was removed.
     RemovalQuery,
-    /// Tells a node that a committed membership has removed it, in response to its `VoteRequest` or `RemovalQuery`.
+    /// Tells a node that a committed membership has removed it, in response to its `VoteRequest` or
+    /// `RemovalQuery`.
     Removed {
         /// As in the vote request, and ignored once that campaign has ended. `None` in response to a query.
         campaign: Option<u64>,
         /// The entry of the membership.
         membership: LogId,
     },
-    /// Follows a `Removed` if the receiver has never been a member: the entry that added it may have been discarded.
+    /// Follows a `Removed` if the receiver has never been a member: the entry that added it may have been
+    /// discarded.
     AdditionDiscarded {
         /// The sender's last committed entry.
         last: LogId,
@@ -319,7 +329,8 @@ pub enum Body<C: TypeConfig> {
     Host(Box<HostMessage>),
     /// A message of a replica comparison.
     Compare(Box<Compare>),
-    /// A host has deleted the node to which a `VoteRequest` or `RemovalQuery` was sent, and responds in its name.
+    /// A host has deleted the node to which a `VoteRequest` or `RemovalQuery` was sent, and responds in its
+    /// name.
     Deleted,
     /// A message of a later release, decoded from the byte form. A node ignores it.
     Unknown,
@@ -330,7 +341,8 @@ pub enum Body<C: TypeConfig> {
         /// The current log time.
         time: LogTime,
     },
-    /// A follower asks for a committed entry with a recent timestamp, for a [read](crate::Raft::read_time). Has no response.
+    /// A follower asks for a committed entry with a recent timestamp, for a [read](crate::Raft::read_time).
+    /// Has no response.
     TimestampRequest,
     /// The response to a leader or candidate whose cluster was restored or recovered. The receiver stops.
     Superseded {
@@ -357,16 +369,16 @@ pub enum VoteKind {
 pub enum AppendResult {
     /// The receiver's log durably matches the leader's up to `matched`.
     Matched {
-        /// The request's `prev.index` plus its number of entries, or the last entry that the receiver has purged if
-        /// that is higher.
+        /// The request's `prev.index` plus its number of entries, or the last entry that the receiver has
+        /// purged if that is higher.
         matched: Index,
     },
     /// The receiver has no entry `prev`.
     Conflict {
         /// The request's `prev.index`.
         rejected: Index,
-        /// The receiver's last entry at or before `rejected` whose term is at most that of `prev`. No later entry can
-        /// match.
+        /// The receiver's last entry at or before `rejected` whose term is at most that of `prev`. No later
+        /// entry can match.
         hint: LogId,
     },
     /// The append came from a deposed leader. The response carries the later term.
@@ -391,9 +403,9 @@ impl<C: TypeConfig> Message<C> {
         Self { recipient: Recipient::default(), route: None, term, body }
     }
 
-    /// Whether this response must return by the route of its request, not to the address in the membership. An identity
-    /// request may come from another cluster that uses the same node id. And a log that does not name this node yet may
-    /// have only outdated addresses.
+    /// Whether this response must return by the route of its request, not to the address in the membership.
+    /// An identity request may come from another cluster that uses the same node id. And a log that does not
+    /// name this node yet may have only outdated addresses.
     pub(crate) fn needs_return_route(&self) -> bool {
         match self.body {
             Body::IdentityResponse { .. } => true,
@@ -405,8 +417,8 @@ impl<C: TypeConfig> Message<C> {
         }
     }
 
-    /// Whether it may be large. A transport should let other messages overtake it, and preserve order within each
-    /// class.
+    /// Whether it may be large. A transport should let other messages overtake it, and preserve order within
+    /// each class.
     pub fn is_bulk(&self) -> bool {
         self.body.rules().is_bulk
     }

@@ -1,7 +1,8 @@
-//! The parts of [`RaftMetrics`](crate::RaftMetrics) and [`Health`](crate::Health): counters, histograms and the
-//! state of each peer.
+//! The parts of [`RaftMetrics`](crate::RaftMetrics) and [`Health`](crate::Health): counters, histograms and
+//! the state of each peer.
 //!
-//! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::health#alerts) says what to watch.
+//! [`Raft::metrics`](crate::Raft::metrics) provides them, and [the guide](crate::guide::health#alerts) says
+//! what to watch.
 
 // Its documented path is at the root of the crate.
 #[cfg(feature = "metrics")]

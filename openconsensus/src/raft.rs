@@ -35,24 +35,26 @@ pub use session::Session;
 pub use wait::Wait;
 pub use watch::MetricsWatch;
 
-/// The handle of a Raft node. Applications use it to write, read, administer and monitor, and networks use it to
-/// deliver messages.
+/// The handle of a Raft node. Applications use it to write, read, administer and monitor, and networks use it
+/// to deliver messages.
 ///
-/// Cheap to clone and usable from [any task, thread or executor](crate::guide::custom_parts#calling-from-other-threads).
-/// Dropping the last clone stops the node, like [`shutdown`](Self::shutdown)
-/// but without waiting.
+/// Cheap to clone and usable from [any task, thread or
+/// executor](crate::guide::custom_parts#calling-from-other-threads). Dropping the last clone stops the node,
+/// like [`shutdown`](Self::shutdown) but without waiting.
 ///
-/// See the guide on [writes](crate::guide::writes), [reads](crate::guide::reads) and [membership](crate::guide::membership).
+/// See the guide on [writes](crate::guide::writes), [reads](crate::guide::reads) and
+/// [membership](crate::guide::membership).
 ///
 /// # Errors
 ///
-/// Each call has its own error type, with one variant for each reaction of the caller. The enums are `#[non_exhaustive]`. Treat a variant
-/// that you do not recognize as an unknown outcome.
+/// Each call has its own error type, with one variant for each reaction of the caller. The enums are
+/// `#[non_exhaustive]`. Treat a variant that you do not recognize as an unknown outcome.
 ///
 /// # Cancelling and repeating calls
 ///
-/// You may drop the future of any call of `Raft` or [`Session`] at any point, and repeat the call, also concurrently.
-/// A cancelled call has an **unknown** outcome: it may still take effect, and leaves nothing that you must clean up.
+/// You may drop the future of any call of `Raft` or [`Session`] at any point, and repeat the call, also
+/// concurrently. A cancelled call has an **unknown** outcome: it may still take effect, and leaves nothing
+/// that you must clean up.
 ///
 /// | call | after it is cancelled | when it is repeated |
 /// | --- | --- | --- |
@@ -80,16 +82,16 @@ impl<C: TypeConfig> Drop for NodeHandle<C> {
 }
 
 impl<C: TypeConfig> Raft<C> {
-    /// Recovers a node from its stores and starts it as a follower. With empty stores, it waits to be initialized or
-    /// added to a cluster.
+    /// Recovers a node from its stores and starts it as a follower. With empty stores, it waits to be
+    /// initialized or added to a cluster.
     ///
     /// `id` must be the same at every start. The call returns before the node has caught up.
     ///
     /// # Errors
     ///
-    /// The stores are closed and unchanged, apart from crash recovery: restoring the state from its own snapshot, and
-    /// clearing a log that ends before that snapshot or conflicts with it. An empty log may have been given its store
-    /// id.
+    /// The stores are closed and unchanged, apart from crash recovery: restoring the state from its own
+    /// snapshot, and clearing a log that ends before that snapshot or conflicts with it. An empty log may
+    /// have been given its store id.
     pub async fn start<R, N, L, S>(
         id: C::NodeId,
         config: Config,
@@ -160,8 +162,9 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().inbox.push(event).map_err(|_event| self.shared().reason())
     }
 
-    /// Watches this node's [metrics](crate::guide::health#alerts). Changes of role, term, leader, membership, standing and snapshot are
-    /// published at once, others at most every [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
+    /// Watches this node's [metrics](crate::guide::health#alerts). Changes of role, term, leader, membership,
+    /// standing and snapshot are published at once, others at most every
+    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). After the node stops,
     /// [`fatal`](crate::RaftMetrics::fatal) gives the reason.
     pub fn metrics(&self) -> MetricsWatch<C> {
         MetricsWatch::new(self.shared())
@@ -177,21 +180,23 @@ impl<C: TypeConfig> Raft<C> {
         Wait::new(self.metrics(), self.shared().clock.clone(), timeout)
     }
 
-    /// Resolves with the reason once the node has stopped, by itself or by a [`shutdown`](Self::shutdown). The future does not keep
-    /// the node alive.
+    /// Resolves with the reason once the node has stopped, by itself or by a [`shutdown`](Self::shutdown).
+    /// The future does not keep the node alive.
     pub fn stopped(&self) -> impl Future<Output = Fatal> + use<C> {
         self.metrics().stopped()
     }
 
-    /// Stops the node. Returns once its tasks have ended and its stores and any network of its own are dropped, so the stores can be
-    /// reopened at once. Pending and later calls return [`Fatal::Stopped`], and appended writes
-    /// [`WriteError::Unknown`](crate::WriteError::Unknown).
+    /// Stops the node. Returns once its tasks have ended and its stores and any network of its own are
+    /// dropped, so the stores can be reopened at once. Pending and later calls return [`Fatal::Stopped`], and
+    /// appended writes [`WriteError::Unknown`](crate::WriteError::Unknown).
     ///
-    /// It waits for store calls in flight. Prefer [`leave`](Self::leave): this call causes an election on a leader.
+    /// It waits for store calls in flight. Prefer [`leave`](Self::leave): this call causes an election on a
+    /// leader.
     ///
-    /// If the state machine [avoids a replay](crate::RaftStateMachine::avoids_replay), as those of the supplied stores do, the node first
-    /// confirms the commit index with its cluster, for at most the maximum election timeout. Dropping the future then stops it at once.
-    /// The stopped node applies all committed entries, and saves its state. If that fails or takes over eight seconds, it logs
+    /// If the state machine [avoids a replay](crate::RaftStateMachine::avoids_replay), as those of the
+    /// supplied stores do, the node first confirms the commit index with its cluster, for at most the maximum
+    /// election timeout. Dropping the future then stops it at once. The stopped node applies all committed
+    /// entries, and saves its state. If that fails or takes over eight seconds, it logs
     /// `raft.snapshot.not_saved`, and the next start replays the log.
     pub async fn shutdown(&self) {
         let stop = std::mem::DropGuard::new((), |()| self.stop_gracefully());
@@ -200,7 +205,8 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().tasks.ended().await;
     }
 
-    /// Returns a handle that does not keep the node alive, for components that the node owns, such as its network.
+    /// Returns a handle that does not keep the node alive, for components that the node owns, such as its
+    /// network.
     pub fn downgrade(&self) -> WeakRaft<C> {
         WeakRaft { node: Arc::downgrade(&self.node) }
     }

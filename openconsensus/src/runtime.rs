@@ -1,7 +1,7 @@
 //! What the driver needs from an executor, and the only file that knows about `Send` modes.
 //!
-//! With the feature `single-threaded`, nothing in this crate requires [`Send`] or [`Sync`]: every type implements
-//! [`MaybeSend`] and [`MaybeSync`], so a node can run on one thread with stores that are neither.
+//! With the feature `single-threaded`, nothing in this crate requires [`Send`] or [`Sync`]: every type
+//! implements [`MaybeSend`] and [`MaybeSync`], so a node can run on one thread with stores that are neither.
 
 // The items that depend on this feature exist with and without it.
 #![cfg_attr(docsrs, doc(auto_cfg(hide(feature, values("single-threaded")))))]
@@ -51,7 +51,8 @@ mod mode {
     /// A boxed stream that is `Send` unless the feature `single-threaded` is on.
     pub type BoxStream<'a, T> = futures::stream::BoxStream<'a, T>;
 
-    /// A shared value in a type that must be `Send` in both modes. With the feature `single-threaded`, it holds nothing.
+    /// A shared value in a type that must be `Send` in both modes. With the feature `single-threaded`, it
+    /// holds nothing.
     pub(crate) struct IfThreadSafe<T: ?Sized>(AssertUnwindSafe<Arc<T>>);
 
     impl<T: ?Sized> IfThreadSafe<T> {
@@ -112,7 +113,8 @@ mod mode {
     /// A boxed stream that is `Send` unless the feature `single-threaded` is on.
     pub type BoxStream<'a, T> = futures::stream::LocalBoxStream<'a, T>;
 
-    /// A shared value in a type that must be `Send` in both modes. With the feature `single-threaded`, it holds nothing.
+    /// A shared value in a type that must be `Send` in both modes. With the feature `single-threaded`, it
+    /// holds nothing.
     pub(crate) struct IfThreadSafe<T: ?Sized>(PhantomData<fn(&T)>);
 
     impl<T: ?Sized> IfThreadSafe<T> {
@@ -187,10 +189,11 @@ where
 
 /// The async runtime of a node: tasks, clocks, timers and a random seed.
 ///
-/// It is a value so that a simulation can give each node its own clock. Clones must be cheap and share one clock.
+/// It is a value so that a simulation can give each node its own clock. Clones must be cheap and share one
+/// clock.
 pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
-    /// Runs `task` to completion, concurrently with the caller. Called a few times at start, and for background work
-    /// such as snapshots. Dropping a node's tasks stops the node.
+    /// Runs `task` to completion, concurrently with the caller. Called a few times at start, and for
+    /// background work such as snapshots. Dropping a node's tasks stops the node.
     ///
     /// A task that wakes itself must let other ready tasks run, as a busy node yields that way. The supplied
     /// stores also wake tasks from other threads.
@@ -202,8 +205,8 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
     /// Resolves at or soon after `deadline`, or at once if it has passed. Waking early is harmless.
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + MaybeSend + 'static;
 
-    /// The wall clock, which must advance while the machine is suspended. It may be wrong or jump without affecting
-    /// safety. A runtime that simulates [`now`](Self::now) should simulate this too.
+    /// The wall clock, which must advance while the machine is suspended. It may be wrong or jump without
+    /// affecting safety. A runtime that simulates [`now`](Self::now) should simulate this too.
     ///
     /// [Log time](crate::guide::reads#log-time) follows the wall clocks of a majority. With
     /// [leases](crate::Config::lease_clock_drift_ppm_max), a leader also drops its lease when this clock and
@@ -213,24 +216,26 @@ pub trait AsyncRuntime: Clone + MaybeSend + MaybeSync + 'static {
         SystemTime::now()
     }
 
-    /// A random seed that differs between nodes and between starts. It seeds the election timeouts. A simulation
-    /// overrides it to make runs reproducible.
+    /// A random seed that differs between nodes and between starts. It seeds the election timeouts. A
+    /// simulation overrides it to make runs reproducible.
     fn seed(&self) -> u64 {
         // The standard library keys each `RandomState` from the operating system's source of randomness.
         std::collections::hash_map::RandomState::new().build_hasher().finish()
     }
 
-    /// How many threads run spawned tasks. A [`Host`](crate::Host) derives its number of workers from it. The default is 1.
+    /// How many threads run spawned tasks. A [`Host`](crate::Host) derives its number of workers from it. The
+    /// default is 1.
     fn threads(&self) -> usize {
         1
     }
 }
 
-/// Runs nodes on tokio: on the current runtime, or on the current `LocalSet` with the feature `single-threaded`.
+/// Runs nodes on tokio: on the current runtime, or on the current `LocalSet` with the feature
+/// `single-threaded`.
 ///
-/// [`AsyncRuntime::spawn`] panics outside a tokio runtime, so [`Raft::start`](crate::Raft::start) must be called
-/// inside one. The runtime needs its timer enabled. The node's tasks and timers then stay on that runtime, and its handles
-/// [work from any thread](crate::guide::custom_parts#calling-from-other-threads).
+/// [`AsyncRuntime::spawn`] panics outside a tokio runtime, so [`Raft::start`](crate::Raft::start) must be
+/// called inside one. The runtime needs its timer enabled. The node's tasks and timers then stay on that
+/// runtime, and its handles [work from any thread](crate::guide::custom_parts#calling-from-other-threads).
 #[cfg(feature = "tokio")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioRuntime;
@@ -265,22 +270,24 @@ impl AsyncRuntime for TokioRuntime {
     }
 }
 
-/// Runs nodes on smol: on its global executor, or on the thread of [`block_on`](Self::block_on) with the feature
-/// `single-threaded`.
+/// Runs nodes on smol: on its global executor, or on the thread of [`block_on`](Self::block_on) with the
+/// feature `single-threaded`.
 ///
-/// The global executor has one thread, unless the environment variable `SMOL_THREADS` asks for more. On that one thread, an `apply`
-/// that blocks stalls every node of the process.
-/// [The guide](crate::guide::custom_parts#runtimes) lists the networks that work on smol.
+/// The global executor has one thread, unless the environment variable `SMOL_THREADS` asks for more. On that
+/// one thread, an `apply` that blocks stalls every node of the process. [The
+/// guide](crate::guide::custom_parts#runtimes) lists the networks that work on smol.
 #[cfg(feature = "smol")]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SmolRuntime;
 
 #[cfg(feature = "smol")]
 impl SmolRuntime {
-    /// Runs `future` to completion on this thread. Without the feature `single-threaded` this is `smol::block_on`.
+    /// Runs `future` to completion on this thread. Without the feature `single-threaded` this is
+    /// `smol::block_on`.
     ///
-    /// With that feature, tasks cannot move to the global executor. This call then runs them too, and drops them when it
-    /// returns. [`AsyncRuntime::spawn`] panics outside it, so [`Raft::start`](crate::Raft::start) must be called inside.
+    /// With that feature, tasks cannot move to the global executor. This call then runs them too, and drops
+    /// them when it returns. [`AsyncRuntime::spawn`] panics outside it, so
+    /// [`Raft::start`](crate::Raft::start) must be called inside.
     pub fn block_on<T>(future: impl Future<Output = T>) -> T {
         smol_executor::block_on(future)
     }

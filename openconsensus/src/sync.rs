@@ -15,13 +15,14 @@ pub(crate) use inbox::Inbox;
 pub(crate) use signal::{Reasons, RunQueue, Signal};
 pub(crate) use watch::{Interest, Latest, Watch};
 
-/// Locks `mutex` and ignores poisoning. No critical section in this crate leaves its data inconsistent on a panic.
+/// Locks `mutex` and ignores poisoning. No critical section in this crate leaves its data inconsistent on a
+/// panic.
 pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Held by every task of a node, and dropped last. Nothing is ever sent: the receiver completes when the last guard is
-/// dropped.
+/// Held by every task of a node, and dropped last. Nothing is ever sent: the receiver completes when the last
+/// guard is dropped.
 pub(crate) type TaskGuard = Arc<oneshot::Sender<()>>;
 
 /// Tracks the tasks of a node, so that a shutdown can wait until all have dropped their resources.

@@ -29,8 +29,9 @@ pub mod load {
     pub use crate::driver::load_control::{Calls, HORIZON, Overload, RESOLUTION, Rate, Usage};
 }
 
-/// Reports whether clients cannot reach this node at its address in the membership. While a full voter is silent, such a
-/// leader gives way to a witness that passes a trial election. The service transfers leadership to the other voters itself.
+/// Reports whether clients cannot reach this node at its address in the membership. While a full voter is
+/// silent, such a leader gives way to a witness that passes a trial election. The service transfers
+/// leadership to the other voters itself.
 ///
 /// # Errors
 ///
@@ -45,7 +46,8 @@ pub fn keep_order<C: TypeConfig>(mut commands: Commands<C>) -> Commands<C> {
     commands
 }
 
-/// Like [`Raft::change_membership`], but rejects a change that already holds. The exit codes of the service's commands depend on that.
+/// Like [`Raft::change_membership`], but rejects a change that already holds. The exit codes of the service's
+/// commands depend on that.
 ///
 /// # Errors
 ///
@@ -58,31 +60,36 @@ pub async fn change_membership_once<C: TypeConfig>(
     raft.request_change(change, expected, crate::driver::Event::ChangeOnce).await
 }
 
-/// As [`Raft::shutdown`], but stops the node at the first poll. It saves no state, unless a [`Raft::leave`] has begun.
+/// As [`Raft::shutdown`], but stops the node at the first poll. It saves no state, unless a [`Raft::leave`]
+/// has begun.
 pub async fn abort<C: TypeConfig>(raft: &Raft<C>) {
     raft.stop();
     raft.shutdown().await;
 }
 
-/// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that method, but passes on the sessions.
+/// Has the effect of [`avoids_replay`](crate::RaftStateMachine::avoids_replay). A wrapper can omit that
+/// method, but passes on the sessions.
 pub fn avoiding_replay<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
     sessions.machine.avoids_replay = true;
     sessions
 }
 
-/// As [`avoiding_replay`], for a state machine that makes its state durable when it is dropped. A graceful stop builds no snapshot of it.
+/// As [`avoiding_replay`], for a state machine that makes its state durable when it is dropped. A graceful
+/// stop builds no snapshot of it.
 pub fn saved_on_drop<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
     sessions.machine.is_saved_on_drop = true;
     avoiding_replay(sessions)
 }
 
-/// Says that the state machine fsyncs every few MiB anyway, so that the node can flush it often, and keep a short log.
+/// Says that the state machine fsyncs every few MiB anyway, so that the node can flush it often, and keep a
+/// short log.
 pub fn flushing_cheaply<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
     sessions.machine.flushes_cheaply = true;
     sessions
 }
 
-/// Says that the state machine digests values, so that its replicas are compared by default. Every wrapper passes on the sessions.
+/// Says that the state machine digests values, so that its replicas are compared by default. Every wrapper
+/// passes on the sessions.
 pub fn digesting_values<C: TypeConfig>(mut sessions: Sessions<C>) -> Sessions<C> {
     sessions.machine.digests_values = true;
     sessions

@@ -98,7 +98,8 @@ pub fn parse_detour(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 ///
-/// That of `parse`, or an item is empty. An unset variable leaves such a gap, and a shorter list may describe another cluster.
+/// That of `parse`, or an item is empty. An unset variable leaves such a gap, and a shorter list may describe
+/// another cluster.
 pub fn parse_list<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     if text.trim().is_empty() {
         return Err("the list is empty".into());

@@ -13,7 +13,8 @@ use crate::store::{Queryable, Store};
 
 /// A replicated service. Its store defines the state and the commands, and this trait adds the queries.
 pub trait Application: Sized + 'static {
-    /// The name of the program: lowercase letters, digits and hyphens. See [`Profile::new`](crate::Profile::new).
+    /// The name of the program: lowercase letters, digits and hyphens. See
+    /// [`Profile::new`](crate::Profile::new).
     const NAME: &'static str;
 
     /// The version in `status`, `--version` and the metrics.
@@ -28,15 +29,17 @@ pub trait Application: Sized + 'static {
     /// The result of a query.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Evaluates a query, on a blocking thread. With a state in memory, a slow one makes the node continue on a clone of the state.
+    /// Evaluates a query, on a blocking thread. With a state in memory, a slow one makes the node continue on
+    /// a clone of the state.
     ///
     /// # Errors
     ///
     /// The client gets the text of an error or panic, and the node keeps running.
     fn query(state: &<Self::Store as Queryable>::View, query: Self::Query) -> Result<Self::Output, BoxError>;
 
-    /// Takes the place of [`query`](Self::query), and also gets the [current log time](openconsensus::Raft::read_time), `now`.
-    /// Compare the times of [`Stamp`](crate::Stamp)s with that: the wall clock may differ from them by any amount.
+    /// Takes the place of [`query`](Self::query), and also gets the [current log
+    /// time](openconsensus::Raft::read_time), `now`. Compare the times of [`Stamp`](crate::Stamp)s with that:
+    /// the wall clock may differ from them by any amount.
     ///
     /// # Errors
     ///
@@ -53,7 +56,8 @@ pub trait Application: Sized + 'static {
         Self::query(state, query)
     }
 
-    /// Checks a client's command on the leader, before it is written. It must not block. The default accepts all.
+    /// Checks a client's command on the leader, before it is written. It must not block. The default accepts
+    /// all.
     ///
     /// # Errors
     ///
@@ -63,7 +67,8 @@ pub trait Application: Sized + 'static {
         Ok(())
     }
 
-    /// Whether `command` can only shrink the state. A leader whose disk is nearly full rejects all other commands of clients.
+    /// Whether `command` can only shrink the state. A leader whose disk is nearly full rejects all other
+    /// commands of clients.
     fn only_deletes(command: &CommandOf<Self>) -> bool {
         let _ = command;
         false

@@ -1,35 +1,39 @@
 //! Autopilot: the leader promotes stable learners and replaces dead voters.
 //!
-//! [`Autopilot::decide`] is a pure function from a [`View`] to at most one [`Decision`]. [`Autopilot::run`] builds the views from
-//! the leader's [health](openconsensus::MetricsWatch::health), and executes the decisions. A program on the library alone can use it too: call
-//! `run` at each `LeadershipEvent::Ready`.
+//! [`Autopilot::decide`] is a pure function from a [`View`] to at most one [`Decision`]. [`Autopilot::run`]
+//! builds the views from the leader's [health](openconsensus::MetricsWatch::health), and executes the
+//! decisions. A program on the library alone can use it too: call `run` at each `LeadershipEvent::Ready`.
 //!
 //! # Rules
 //!
-//! A learner is *stable* after [`Autopilot::stable_time`], and a member is *dead* after [`Autopilot::dead_time`]. The first rule that applies
-//! gives the next change:
+//! A learner is *stable* after [`Autopilot::stable_time`], and a member is *dead* after
+//! [`Autopilot::dead_time`]. The first rule that applies gives the next change:
 //!
-//! 1. While a bootstrap, change or transfer is in flight, or a quorum or the required zones are not up, change nothing.
+//! 1. While a bootstrap, change or transfer is in flight, or a quorum or the required zones are not up,
+//!    change nothing.
 //! 2. If a replacement waits for a learner, remove that learner if it is dead, which cancels the replacement.
 //! 3. If there are more voters than the target, remove dead voters, down to the target.
-//! 4. If there is a dead voter and a suitable stable learner, promote the learner and remove the voter, in one change.
-//! 5. If there are fewer voters than the target, promote stable learners, to an odd number of voters: from 3 to 5, wait for two.
+//! 4. If there is a dead voter and a suitable stable learner, promote the learner and remove the voter, in
+//!    one change.
+//! 5. If there are fewer voters than the target, promote stable learners, to an odd number of voters: from 3
+//!    to 5, wait for two.
 //! 6. Remove dead learners.
 //!
 //! A change fails if an operator has changed the membership meanwhile, and autopilot decides again after 2 s.
 //!
-//! No change lowers the number of further failures that the cluster tolerates now. A change can lower the number that it would tolerate once
-//! all members are healthy, but only while that number exceeds what the target tolerates. A failure counts against the quorum, which must
-//! include a full voter, and against the required zones.
+//! No change lowers the number of further failures that the cluster tolerates now. A change can lower the
+//! number that it would tolerate once all members are healthy, but only while that number exceeds what the
+//! target tolerates. A failure counts against the quorum, which must include a full voter, and against the
+//! required zones.
 //!
 //! # Witnesses and zones
 //!
-//! * A witness replaces only a dead witness, which a full learner may replace too. A witness fills a free place only while witnesses stay a
-//!   minority of the voters, and if no full learner is as suitable.
-//! * Among several possible changes, autopilot takes the one that spreads the voters most evenly over the zones. Learners without a zone
-//!   come last.
-//! * Voters that survive the loss of any one zone keep doing so. With voters in `a`, `b` and `c`, a standby in `a` does not replace the dead
-//!   voter in `c`: add one in `c` or a new zone, or use `member replace`.
+//! * A witness replaces only a dead witness, which a full learner may replace too. A witness fills a free
+//!   place only while witnesses stay a minority of the voters, and if no full learner is as suitable.
+//! * Among several possible changes, autopilot takes the one that spreads the voters most evenly over the
+//!   zones. Learners without a zone come last.
+//! * Voters that survive the loss of any one zone keep doing so. With voters in `a`, `b` and `c`, a standby
+//!   in `a` does not replace the dead voter in `c`: add one in `c` or a new zone, or use `member replace`.
 //! * A dead learner that the required zones rely on stays until another member makes up for it.
 
 mod decision;
@@ -91,8 +95,8 @@ impl Autopilot {
         Ok(Self { stable_time: at_least("stable", time, STABLE_TIME_MIN)?, ..self })
     }
 
-    /// Sets how long a member must be [down](Status::Down) without interruption before it may be removed. It should exceed the
-    /// longest restart. The default is 5 minutes.
+    /// Sets how long a member must be [down](Status::Down) without interruption before it may be removed. It
+    /// should exceed the longest restart. The default is 5 minutes.
     ///
     /// # Errors
     ///
@@ -101,16 +105,19 @@ impl Autopilot {
         Ok(Self { dead_time: at_least("dead", time, DEAD_TIME_MIN)?, ..self })
     }
 
-    /// Manages the membership until the node's current leadership ends. Returns at once on a node that does not lead.
+    /// Manages the membership until the node's current leadership ends. Returns at once on a node that does
+    /// not lead.
     ///
-    /// [`NodeBuilder::autopilot`] does this in each term, and also lets the removed nodes return. It needs a tokio runtime, and is cancel-safe.
+    /// [`NodeBuilder::autopilot`] does this in each term, and also lets the removed nodes return. It needs a
+    /// tokio runtime, and is cancel-safe.
     pub async fn run<C: NodeTypes>(self, raft: &Raft<C>) {
         driver::run(self, Arc::new(raft.clone()), None).await;
     }
 }
 
 impl<P: Service> NodeBuilder<P> {
-    /// Runs `autopilot` whenever this node leads. A joining node that replaces no member then starts as a learner.
+    /// Runs `autopilot` whenever this node leads. A joining node that replaces no member then starts as a
+    /// learner.
     pub fn autopilot(mut self, autopilot: Autopilot) -> Self {
         self.plan.voters_target = autopilot.voters as u64;
         self.leader_task(move |leader| {

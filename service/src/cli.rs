@@ -1,7 +1,7 @@
 //! The flags and subcommands of a service, on clap.
 //!
-//! [`main`] is a whole program. A program with commands of its own flattens [`Command`], or only [`AdminCommand`] and
-//! [`RepairCommand`].
+//! [`main`] is a whole program. A program with commands of its own flattens [`Command`], or only
+//! [`AdminCommand`] and [`RepairCommand`].
 
 mod advance_time;
 pub(crate) mod autopilot;
@@ -54,7 +54,8 @@ pub use tls::TlsArgs;
 pub use values::parse;
 use zones::{ZonesArgs, zones};
 
-/// The part of a command that does not depend on the program. It is boxed, so that it is compiled once and not in each program.
+/// The part of a command that does not depend on the program. It is boxed, so that it is compiled once and
+/// not in each program.
 type Run = BoxFuture<'static, Result<Exit, Failure>>;
 
 /// The meaning of each exit code, for the end of a help text.
@@ -84,7 +85,8 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
 
 /// The program's environment variable with this suffix, such as `KV_ENDPOINTS`.
 ///
-/// The name is leaked, because clap needs a static string. That happens once for each flag when the command line is parsed.
+/// The name is leaked, because clap needs a static string. That happens once for each flag when the command
+/// line is parsed.
 fn env_name<P: Program>(suffix: &str) -> &'static str {
     format!("{}_{suffix}", P::PROFILE.prefix().to_uppercase()).leak()
 }

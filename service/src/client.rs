@@ -1,35 +1,42 @@
 //! The client: finds and follows the leader, and retries only what is safe to retry.
 //!
-//! Writes are retried in a session, so they are applied exactly once. A write ends as [`ClientError::Unknown`] only if no
-//! response arrives before the deadline. Reads are retried until the deadline. A membership change is retried only if it
-//! definitely had no effect.
+//! Writes are retried in a session, so they are applied exactly once. A write ends as
+//! [`ClientError::Unknown`] only if no response arrives before the deadline. Reads are retried until the
+//! deadline. A membership change is retried only if it definitely had no effect.
 //!
 //! # Failover
 //!
-//! While a call waits, the client asks the node for its status every 250 ms. It leaves a node only for one that responds better, and then
-//! retries the reads and session writes in flight. All its calls share this judgement, which outlives a cancelled call.
+//! While a call waits, the client asks the node for its status every 250 ms. It leaves a node only for one
+//! that responds better, and then retries the reads and session writes in flight. All its calls share this
+//! judgement, which outlives a cancelled call.
 //!
-//! * If the node rejects the call, or its connection breaks, the client follows its leader hint, or tries the next address after a backoff.
-//! * If the node responds to nothing, the client leaves after about [`ClientOptions::attempt_timeout`], or after
-//!   [`ClientOptions::connect_timeout`] on a new connection.
+//! * If the node rejects the call, or its connection breaks, the client follows its leader hint, or tries the
+//!   next address after a backoff.
+//! * If the node responds to nothing, the client leaves after about [`ClientOptions::attempt_timeout`], or
+//!   after [`ClientOptions::connect_timeout`] on a new connection.
 //! * If the node has no leader, the client leaves as soon as another node has one.
 //! * If the node names a new leader, the client retries the writes in flight there.
 //! * If the node reports a stalled disk or state machine, the client sends new calls elsewhere.
-//! * If the node is reached through a load balancer, or a name that it does not advertise, the client also opens a new connection in each
-//!   of the cases above, because the same address may then lead to another node.
-//! * If the node is silent on its connection, but responds on a new one, the client moves its calls to the new one after about
-//!   `attempt_timeout`. It waits longer while a large request is being sent, or a response is still arriving.
-//! * If the node is busy, the client stays, and backs off. At the deadline, the call fails as [`ClientError::Busy`].
+//! * If the node is reached through a load balancer, or a name that it does not advertise, the client also
+//!   opens a new connection in each of the cases above, because the same address may then lead to another
+//!   node.
+//! * If the node is silent on its connection, but responds on a new one, the client moves its calls to the
+//!   new one after about `attempt_timeout`. It waits longer while a large request is being sent, or a
+//!   response is still arriving.
+//! * If the node is busy, the client stays, and backs off. At the deadline, the call fails as
+//!   [`ClientError::Busy`].
 //!
-//! A transfer or a membership change cannot be sent twice, so it goes only to a node that has just responded, and waits there.
+//! A transfer or a membership change cannot be sent twice, so it goes only to a node that has just responded,
+//! and waits there.
 //!
 //! # Connections
 //!
-//! In steady state a client has one connection. It opens others to find the leader or to check on a node, and closes them after at most
-//! 10 s without use. A subscription that is not read buffers up to 1 MiB, and delays no other call.
+//! In steady state a client has one connection. It opens others to find the leader or to check on a node, and
+//! closes them after at most 10 s without use. A subscription that is not read buffers up to 1 MiB, and
+//! delays no other call.
 //!
-//! Callers on several tokio runtimes may share a client. If one of them is a current-thread runtime, the client's connections then run on
-//! one thread that the crate starts for the process.
+//! Callers on several tokio runtimes may share a client. If one of them is a current-thread runtime, the
+//! client's connections then run on one thread that the crate starts for the process.
 
 mod admin;
 mod backoff;
@@ -83,10 +90,11 @@ pub struct ClientOptions {
     pub timeout: Duration,
     /// How long a new connection may be silent before the client turns to a node that responds. Default 1 s.
     pub connect_timeout: Duration,
-    /// How long a call waits at a node that responds to nothing, before the client turns to one that does. It does not limit a slow call
-    /// on a healthy node. Default 2 s.
+    /// How long a call waits at a node that responds to nothing, before the client turns to one that does. It
+    /// does not limit a slow call on a healthy node. Default 2 s.
     pub attempt_timeout: Duration,
-    /// The initial backoff, which doubles with each retry. Jitter shortens each wait by up to half. Default 10 ms.
+    /// The initial backoff, which doubles with each retry. Jitter shortens each wait by up to half. Default
+    /// 10 ms.
     pub back_off_min: Duration,
     /// The maximum backoff, or a tenth of that after a busy response. Default 100 ms.
     pub back_off_max: Duration,
@@ -110,8 +118,8 @@ impl Default for ClientOptions {
 /// Why a call failed. Each variant needs a different reaction from the caller.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The outcome is unknown: the write may have taken effect, or may still. Read the state before writing again,
-    /// unless the write is idempotent. A read never fails with this.
+    /// The outcome is unknown: the write may have taken effect, or may still. Read the state before writing
+    /// again, unless the write is idempotent. A read never fails with this.
     #[error("outcome unknown: {}", reason.trim_start_matches("outcome unknown: "))]
     Unknown {
         /// Why the outcome is unknown.
@@ -123,8 +131,9 @@ pub enum ClientError {
     /// The operation was attempted and failed. No data is lost.
     #[error("failed: {0}")]
     Failed(String),
-    /// The request had no effect: the node is overloaded, and the request asked not to wait or has waited until its deadline. Or the client
-    /// has so many writes that this one would time out in its queue. Back off and retry.
+    /// The request had no effect: the node is overloaded, and the request asked not to wait or has waited
+    /// until its deadline. Or the client has so many writes that this one would time out in its queue. Back
+    /// off and retry.
     #[error("{0}")]
     Busy(String),
     /// No node could serve the request before the deadline. It had no effect, so a retry is safe.

@@ -1,5 +1,5 @@
-//! The dashboard page, and the cluster status that it polls once a second. Nodes are queried only while a browser
-//! polls.
+//! The dashboard page, and the cluster status that it polls once a second. Nodes are queried only while a
+//! browser polls.
 
 mod attention;
 mod timeline;
@@ -55,8 +55,8 @@ struct View<'a> {
 }
 
 impl Dashboard {
-    /// A dashboard that finds the cluster through `endpoints`. `host` names the serving process on the page, and
-    /// `timeline` supplies the leadership changes.
+    /// A dashboard that finds the cluster through `endpoints`. `host` names the serving process on the page,
+    /// and `timeline` supplies the leadership changes.
     pub fn new(
         profile: Profile,
         host: String,
@@ -80,8 +80,8 @@ impl Dashboard {
         }
     }
 
-    /// Polls the cluster, and records leadership changes in the timeline. For a host that is not a node. Never
-    /// resolves.
+    /// Polls the cluster, and records leadership changes in the timeline. For a host that is not a node.
+    /// Never resolves.
     pub fn watch(&self) -> impl Future<Output = ()> + use<> {
         let (client, timeline) = (self.client.clone(), self.timeline.clone());
         async move {

@@ -20,8 +20,8 @@ pub use limited::{Limit, LimitedCodec, embedded_messages};
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: usize = 4096;
 
-/// Adds `grpc.health.v1`, which reports `is_ready` for `service_name` and the empty name, and both versions of server
-/// reflection.
+/// Adds `grpc.health.v1`, which reports `is_ready` for `service_name` and the empty name, and both versions
+/// of server reflection.
 ///
 /// # Panics
 ///

@@ -23,8 +23,8 @@ use crate::process::outcome::{Exit, Failure, Result};
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit on concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 16;
-/// While another connection waits for a slot, the time limit of one that has sent no request. It clears a full backlog within a
-/// probe's 5 s.
+/// While another connection waits for a slot, the time limit of one that has sent no request. It clears a
+/// full backlog within a probe's 5 s.
 const CROWDED_REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
 /// The same for one that has.
 const CROWDED_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,8 +58,8 @@ pub struct Telling {
 }
 
 impl Port {
-    /// Binds `address`, if there is one. It must be a loopback address, unless `is_exposed`. Errors name the port's
-    /// purpose, `what`.
+    /// Binds `address`, if there is one. It must be a loopback address, unless `is_exposed`. Errors name the
+    /// port's purpose, `what`.
     ///
     /// # Errors
     ///
@@ -195,7 +195,8 @@ pub fn text(status: StatusCode, text: impl Into<Bytes>) -> Reply {
 pub struct Latest(Mutex<Option<(Instant, String)>>);
 
 impl Latest {
-    /// The cached value, or the result of `fetch` if that has expired. Concurrent callers wait for the same fetch.
+    /// The cached value, or the result of `fetch` if that has expired. Concurrent callers wait for the same
+    /// fetch.
     ///
     /// # Errors
     ///

@@ -13,7 +13,8 @@ use crate::tls::TlsStatus;
 /// Label names and values.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// The samples of one scrape. Samples with the same name form one family, which takes its type and help text from the first.
+/// The samples of one scrape. Samples with the same name form one family, which takes its type and help text
+/// from the first.
 #[derive(Debug, Default)]
 pub struct Scrape {
     families: Vec<MetricFamily>,
@@ -34,7 +35,8 @@ impl Scrape {
         self.add(name, help, MetricType::COUNTER, labels).set_counter(counter);
     }
 
-    /// Adds a histogram. `buckets` has ascending upper bounds with cumulative counts, and ends with the infinite bound.
+    /// Adds a histogram. `buckets` has ascending upper bounds with cumulative counts, and ends with the
+    /// infinite bound.
     pub fn histogram(
         &mut self,
         name: &str,

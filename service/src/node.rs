@@ -56,8 +56,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the queries that still run.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A program that runs nodes. Every [`Application`](crate::Application) is one. Implement it yourself only for a gRPC protocol that
-/// replaces the typed client.
+/// A program that runs nodes. Every [`Application`](crate::Application) is one. Implement it yourself only
+/// for a gRPC protocol that replaces the typed client.
 pub trait Service: Program + Sized {
     /// Opens the log and the state machine.
     type Store: Store;
@@ -74,8 +74,8 @@ pub type Types<P> = <<P as Service>::Store as Store>::Types;
 
 /// A running node. It dereferences to its [`NodeHandle`].
 ///
-/// Call [`shutdown`](Self::shutdown) to stop it. Dropping it closes its ports and ends its tasks, without a leadership transfer.
-/// A [`NodeHandle`] does not keep it running.
+/// Call [`shutdown`](Self::shutdown) to stop it. Dropping it closes its ports and ends its tasks, without a
+/// leadership transfer. A [`NodeHandle`] does not keep it running.
 #[must_use = "the node stops when this is dropped"]
 pub struct Node<P: Service> {
     handle: NodeHandle<P>,
@@ -110,20 +110,21 @@ impl<P: Service> Node<P> {
         self.running.dashboard.as_ref().map(Telling::address)
     }
 
-    /// Resolves when the node stops by itself: its store or a task has failed, it cannot bootstrap, it was fenced, or it
-    /// [must restart](Self::must_restart). Cancel-safe.
+    /// Resolves when the node stops by itself: its store or a task has failed, it cannot bootstrap, it was
+    /// fenced, or it [must restart](Self::must_restart). Cancel-safe.
     pub async fn failed(&self) -> Failure {
         self.running.supervisor.failure.clone().await
     }
 
-    /// Whether a node with [`peers`](NodeBuilder::peers) has [stopped](Self::failed) because it can rejoin only with empty stores.
-    /// Shut it down and start it again, or use [`NodeBuilder::run_until`], which does.
+    /// Whether a node with [`peers`](NodeBuilder::peers) has [stopped](Self::failed) because it can rejoin
+    /// only with empty stores. Shut it down and start it again, or use [`NodeBuilder::run_until`], which
+    /// does.
     pub fn must_restart(&self) -> bool {
         self.running.supervisor.must_restart.load(Ordering::SeqCst)
     }
 
-    /// Transfers leadership if this node leads, responds to pending calls, saves the state, closes the stores and frees the ports.
-    /// It waits up to 20 s for running queries, which may keep the stores locked.
+    /// Transfers leadership if this node leads, responds to pending calls, saves the state, closes the stores
+    /// and frees the ports. It waits up to 20 s for running queries, which may keep the stores locked.
     pub async fn shutdown(self) {
         let Self { handle, running } = self;
         running.shutdown().await;

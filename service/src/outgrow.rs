@@ -1,13 +1,14 @@
 //! Moves an application from [`InMemory`] to a store on disk, keeping its cluster, log and sessions.
 //!
-//! Each node converts its own data directory when the new program first starts on it. The node keeps its id, vote and log, and the cluster
-//! its id, membership, log time, schema version and sessions. Clients need no change, and a write that is retried across the move is applied
-//! once and gets its stored response.
+//! Each node converts its own data directory when the new program first starts on it. The node keeps its id,
+//! vote and log, and the cluster its id, membership, log time, schema version and sessions. Clients need no
+//! change, and a write that is retried across the move is applied once and gets its stored response.
 //!
 //! # The program
 //!
-//! Keep the old state type. Write the new store's application for the same commands and responses. Implement `ToRedb` or `ToFjall`, whose
-//! `fill` copies the old state into the tables, and declare the store as [`Outgrown`]. `tests/it/outgrow.rs` has a complete application.
+//! Keep the old state type. Write the new store's application for the same commands and responses. Implement
+//! `ToRedb` or `ToFjall`, whose `fill` copies the old state into the tables, and declare the store as
+//! [`Outgrown`]. `tests/it/outgrow.rs` has a complete application.
 //!
 //! ```text
 //! use openconsensus_redb::Transaction;
@@ -28,39 +29,48 @@
 //! type OnDisk = Outgrown<Counters, Redb<Types<Counters>, Tables>>;
 //! ```
 //!
-//! Raise the newest schema version in the new program, even if it has no new command: `1..=2` in place of `1..=1`. The two stores have
-//! different digests for equal states, and a comparison can tell their nodes apart only by that version.
+//! Raise the newest schema version in the new program, even if it has no new command: `1..=2` in place of
+//! `1..=1`. The two stores have different digests for equal states, and a comparison can tell their nodes
+//! apart only by that version.
 //!
-//! Nodes convert snapshots of different entries, and replay the rest of their logs with the new `apply`. Two rules keep them equal:
+//! Nodes convert snapshots of different entries, and replay the rest of their logs with the new `apply`. Two
+//! rules keep them equal:
 //!
-//! * **The new `apply` does what the old one did.** It returns the same responses, and leaves exactly the rows that `fill` would write for
-//!   the old state at that entry. The conversion cannot check this, so test it, and change behaviour only in a later release.
-//! * **`fill` writes nothing for `S::default()`**, because a new node starts with empty tables. Omit a row that has its initial value, and
-//!   treat a missing row as that value. The conversion checks this.
+//! * **The new `apply` does what the old one did.** It returns the same responses, and leaves exactly the
+//!   rows that `fill` would write for the old state at that entry. The conversion cannot check this, so test
+//!   it, and change behaviour only in a later release.
+//! * **`fill` writes nothing for `S::default()`**, because a new node starts with empty tables. Omit a row
+//!   that has its initial value, and treat a missing row as that value. The conversion checks this.
 //!
 //! # The rollout
 //!
-//! 1. Take a backup, and check that all nodes are up to date. Suspend autopilot and liveness probes if a conversion could outlast their
-//!    timeouts: a converting node does not respond.
-//! 2. Stop a follower, start the new program on its directory, and wait until it has caught up. It needs disk space for the new database
-//!    and one more snapshot. The conversion rejects a `snapshots/` that is a symbolic link or a mount point.
+//! 1. Take a backup, and check that all nodes are up to date. Suspend autopilot and liveness probes if a
+//!    conversion could outlast their timeouts: a converting node does not respond.
+//! 2. Stop a follower, start the new program on its directory, and wait until it has caught up. It needs disk
+//!    space for the new database and one more snapshot. The conversion rejects a `snapshots/` that is a
+//!    symbolic link or a mount point.
 //! 3. Repeat for each other node, and for the leader last.
-//! 4. Compare the replicas. If they are equal, take a new backup and delete `outgrown/`, which has the old snapshot, in each data directory.
+//! 4. Compare the replicas. If they are equal, take a new backup and delete `outgrown/`, which has the old
+//!    snapshot, in each data directory.
 //!
 //! Once no old directory is left, you can replace `Outgrown<S, T>` with `T`.
 //!
 //! # If something goes wrong
 //!
-//! * If `fill` fails, the disk is full, or a node is running on the directory, the new program does not start. The old one still opens the data.
-//! * If the process or machine crashes, start the new program again, and delete nothing. Until then, other programs either open the
-//!   unchanged old data or reject the directory.
-//! * A node that needs a snapshot from a leader on the other store stops, with its data unchanged. Convert the remaining nodes, and start it
-//!   again. In a cluster of three, writes pause while a second node is down.
-//! * A comparison during the rollout omits the nodes on another store than the leader's. Without a new schema version they may count as
-//!   diverged instead, and serve nothing until `clear-divergence` or a comparison after the rollout.
+//! * If `fill` fails, the disk is full, or a node is running on the directory, the new program does not
+//!   start. The old one still opens the data.
+//! * If the process or machine crashes, start the new program again, and delete nothing. Until then, other
+//!   programs either open the unchanged old data or reject the directory.
+//! * A node that needs a snapshot from a leader on the other store stops, with its data unchanged. Convert
+//!   the remaining nodes, and start it again. In a cluster of three, writes pause while a second node is
+//!   down.
+//! * A comparison during the rollout omits the nodes on another store than the leader's. Without a new schema
+//!   version they may count as diverged instead, and serve nothing until `clear-divergence` or a comparison
+//!   after the rollout.
 //! * To use a backup from before the move, restore it with the old program, and then start the new one.
-//! * The old program rejects a converted directory. To go back while the leader is unconverted, replace the converted nodes with empty old
-//!   ones, one at a time. After that, restore the backup, which loses later writes.
+//! * The old program rejects a converted directory. To go back while the leader is unconverted, replace the
+//!   converted nodes with empty old ones, one at a time. After that, restore the backup, which loses later
+//!   writes.
 
 #[cfg(feature = "fjall")]
 mod fjall;
@@ -109,9 +119,9 @@ const FILES: &[&str] = &[
 
 /// The store `T`, which also opens a data directory of `InMemory<S>` by converting it in place.
 ///
-/// `T` is `Redb` or `Fjall`, with the commands and responses of `S`. The conversion rewrites the latest snapshot, with its applied
-/// state, sessions and schema version, and keeps the log. The next start completes or repeats an interrupted conversion. The old
-/// snapshot stays in `outgrown/` until the operator deletes it.
+/// `T` is `Redb` or `Fjall`, with the commands and responses of `S`. The conversion rewrites the latest
+/// snapshot, with its applied state, sessions and schema version, and keeps the log. The next start completes
+/// or repeats an interrupted conversion. The old snapshot stays in `outgrown/` until the operator deletes it.
 ///
 /// The [module](crate::outgrow) has the rules for the new `apply`, and the steps of the rollout.
 #[derive(Debug, Default)]
@@ -214,7 +224,8 @@ fn check_schema<S: State, C: TypeConfig>() -> io::Result<()> {
     )))
 }
 
-/// A node that joins later may replay the whole log onto empty tables, so those must stand for the initial state.
+/// A node that joins later may replay the whole log onto empty tables, so those must stand for the initial
+/// state.
 fn check_initial_state<S: State, T: Target<S>>(mut scratch: T::StateMachine) -> io::Result<()> {
     let applied = AppliedState { last_applied: LogId::new(1, 1), ..AppliedState::default() };
     let empty = block_on(scratch.state_digest())?;

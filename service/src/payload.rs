@@ -47,7 +47,8 @@ impl Payload {
         })
     }
 
-    /// Checks JSON before it is sent. Beyond the default command limit, it checks only the syntax: the node knows its own limit.
+    /// Checks JSON before it is sent. Beyond the default command limit, it checks only the syntax: the node
+    /// knows its own limit.
     #[cfg(feature = "cli")]
     pub(crate) fn check_json<T: Serialize + DeserializeOwned>(&self) -> Result<(), String> {
         if crate::settings::ConfigArgs::default().config().command_bytes_max
@@ -58,7 +59,8 @@ impl Payload {
         self.parse::<T>(Encoding::Json).map(drop)
     }
 
-    /// Decodes a MessagePack response or output. It ignores unknown fields, so that a client works with newer nodes.
+    /// Decodes a MessagePack response or output. It ignores unknown fields, so that a client works with newer
+    /// nodes.
     pub(crate) fn parse_result<T: Serialize + DeserializeOwned>(&self) -> Result<T, String> {
         let mut options = MessagePackOptions::default();
         options.unknown_fields = UnknownFields::Ignore;
@@ -67,14 +69,16 @@ impl Payload {
     }
 }
 
-/// A client may repeat an item of a set. The log stores the decoded command, so no replica sees the duplicate.
+/// A client may repeat an item of a set. The log stores the decoded command, so no replica sees the
+/// duplicate.
 fn request_options() -> MessagePackOptions {
     let mut options = MessagePackOptions::default();
     options.drops_duplicates = true;
     options
 }
 
-/// Rejects a command that exceeds `limit` even at its most compact, before decoding takes many times its size in memory.
+/// Rejects a command that exceeds `limit` even at its most compact, before decoding takes many times its size
+/// in memory.
 pub(crate) fn check_sizes(commands: &[Command], encoding: Encoding, limit: u64) -> Result<(), Failure> {
     let failure = |kind: Kind, text| Failure { kind: kind.into(), text, ..Failure::default() };
     let payloads = commands.iter().filter_map(|command| command.payload.as_ref());

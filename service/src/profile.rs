@@ -8,12 +8,13 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// `name` is the command in messages, the default cluster name, and the prefix of metrics and environment variables.
+    /// `name` is the command in messages, the default cluster name, and the prefix of metrics and environment
+    /// variables.
     ///
     /// # Panics
     ///
-    /// Unless `name` starts with a lowercase ASCII letter, and continues with such letters, digits and hyphens. In a constant,
-    /// that is a compile error.
+    /// Unless `name` starts with a lowercase ASCII letter, and continues with such letters, digits and
+    /// hyphens. In a constant, that is a compile error.
     pub const fn new(name: &'static str, version: &'static str) -> Self {
         let mut rest = name.as_bytes();
         assert!(

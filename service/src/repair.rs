@@ -1,10 +1,11 @@
 //! Creates a new cluster from a backup, or from the survivors of one that has lost its quorum for good.
 //!
 //! - [`BackupFile::download`] saves a backup, and [`restore`] creates a cluster from it.
-//! - [`Survey::take`] inspects the survivors, [`Survey::choose`] picks one, and [`recover`] creates a cluster from a copy of it.
+//! - [`Survey::take`] inspects the survivors, [`Survey::choose`] picks one, and [`recover`] creates a cluster
+//!   from a copy of it.
 //!
-//! The functions block on the disk, so do not call them on a runtime that runs a node. The new data directory appears completely or
-//! not at all.
+//! The functions block on the disk, so do not call them on a runtime that runs a node. The new data directory
+//! appears completely or not at all.
 
 mod backup;
 mod copy;
@@ -77,7 +78,8 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OldNodes {
-    /// It stops each one that it reaches, and keeps it from restarting. But its node does not start while they have a quorum.
+    /// It stops each one that it reaches, and keeps it from restarting. But its node does not start while
+    /// they have a quorum.
     Fence,
     /// It leaves them alone: for a rehearsal on a copy of a live cluster's data.
     Ignore,
@@ -144,8 +146,9 @@ pub async fn restore_with<S: Store>(
     finish(new, old_nodes, &[ancestor], former_members, NewCluster { cluster, cluster_id, id })
 }
 
-/// Creates a cluster from a copy of `survivor`, whose id its node keeps. It replays the logs of the witnesses that the survey has
-/// found to continue the survivor's. **Acknowledged writes that all of them lack are lost**, so pick it with [`Survey::choose`].
+/// Creates a cluster from a copy of `survivor`, whose id its node keeps. It replays the logs of the witnesses
+/// that the survey has found to continue the survivor's. **Acknowledged writes that all of them lack are
+/// lost**, so pick it with [`Survey::choose`].
 ///
 /// # Errors
 ///

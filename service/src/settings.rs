@@ -23,7 +23,8 @@ pub struct ConfigArgs {
     /// Compact the log, by a snapshot or a flush, after this many entries; 0 disables this trigger
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after, value_name = "ENTRIES"))]
     snapshot_after: u64,
-    /// Compact the log after this many bytes of entries, and retain at most as many that are compacted; 0 for no limit
+    /// Compact the log after this many bytes of entries, and retain at most as many that are compacted; 0 for
+    /// no limit
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().snapshot_after_bytes, value_name = "BYTES"))]
     snapshot_after_bytes: u64,
     /// Entries to retain although a snapshot covers them
@@ -51,8 +52,8 @@ pub struct ConfigArgs {
     /// A node is unhealthy if a log write, or the time from commit to apply, takes this long
     #[cfg_attr(feature = "cli", arg(long, default_value_t = Self::default().write_stall_timeout_ms, value_name = "MS"))]
     write_stall_timeout_ms: u64,
-    /// Enable lease reads, with this bound on clock drift in parts per million, for example 1000. Lease reads can be
-    /// stale if the drift is larger
+    /// Enable lease reads, with this bound on clock drift in parts per million, for example 1000. Lease reads
+    /// can be stale if the drift is larger
     #[cfg_attr(feature = "cli", arg(long, value_name = "PPM"))]
     lease_drift_ppm: Option<u64>,
 }
@@ -157,7 +158,8 @@ impl Settings {
         values
     }
 
-    /// Applies `changes` to the current `config`: all of them, or none if one is invalid. An error says what is allowed.
+    /// Applies `changes` to the current `config`: all of them, or none if one is invalid. An error says what
+    /// is allowed.
     pub(crate) fn change(
         &self,
         changes: BTreeMap<String, String>,

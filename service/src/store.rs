@@ -50,7 +50,8 @@ pub trait NodeTypes: SendConfig + TypeConfig<NodeId = u64, Node = String> {}
 
 impl<C: SendConfig + TypeConfig<NodeId = u64, Node = String>> NodeTypes for C {}
 
-/// Stands for the types of any application, in code that handles no command. Such code is not generic, so it is compiled once.
+/// Stands for the types of any application, in code that handles no command. Such code is not generic, so it
+/// is compiled once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Untyped;
 
@@ -67,9 +68,9 @@ impl TypeConfig for Untyped {
 
 /// Opens the log and the state machine of a node in its data directory. The methods may block.
 ///
-/// The items with defaults serve [recovery](crate::repair). They suit any store that keeps a `WalLog` in the subdirectory `log`.
-/// Dropping what [`open`](Self::open) returns must close the files. Recovery recognizes a running node by a [`File::try_lock`] on any
-/// of its files, or by a file that changes during the copy.
+/// The items with defaults serve [recovery](crate::repair). They suit any store that keeps a `WalLog` in the
+/// subdirectory `log`. Dropping what [`open`](Self::open) returns must close the files. Recovery recognizes a
+/// running node by a [`File::try_lock`] on any of its files, or by a file that changes during the copy.
 ///
 /// [`File::try_lock`]: std::fs::File::try_lock
 pub trait Store: Send + Sync + 'static {
@@ -82,25 +83,28 @@ pub trait Store: Send + Sync + 'static {
     /// The log.
     type Log: RaftLogStorage<Self::Types>;
 
-    /// The state machine. Exactly-once writes need one that [stores sessions](RaftStateMachine::sessions), and replica comparison one that
-    /// [hashes its state](RaftStateMachine::state_digest).
+    /// The state machine. Exactly-once writes need one that [stores sessions](RaftStateMachine::sessions),
+    /// and replica comparison one that [hashes its state](RaftStateMachine::state_digest).
     type StateMachine: RaftStateMachine<Self::Types>;
 
     /// Reads the state while the node applies commands.
     type Reader: Clone + Send + Sync + 'static;
 
-    /// The files and subdirectories that recovery copies, and that a rejoin retires. `None` for all but those of the node itself, such
-    /// as the disk reserve: a rejoin then also moves an operator's files, and deletes no earlier copy.
+    /// The files and subdirectories that recovery copies, and that a rejoin retires. `None` for all but those
+    /// of the node itself, such as the disk reserve: a rejoin then also moves an operator's files, and
+    /// deletes no earlier copy.
     const FILES: Option<&'static [&'static str]> = None;
 
-    /// Whether `dir` holds a store, even a corrupt one. If not, the node counts as new, and accepts only a directory without foreign files.
+    /// Whether `dir` holds a store, even a corrupt one. If not, the node counts as new, and accepts only a
+    /// directory without foreign files.
     ///
     /// # Errors
     ///
     /// The directory is unreadable, or must not be used.
     fn exists(&self, dir: &Path) -> Result<bool, Error>;
 
-    /// Opens the store in `dir`, or creates it. It must lock the store, and reject the store of another `identity`.
+    /// Opens the store in `dir`, or creates it. It must lock the store, and reject the store of another
+    /// `identity`.
     ///
     /// # Errors
     ///
@@ -116,12 +120,13 @@ pub trait Store: Send + Sync + 'static {
         verify_wal(&dir.join("log"))
     }
 
-    /// Opens the state in `dir`, with a new, empty log: the last resort of recovery. `dir` is a copy that lacks `log` and `log.redb`.
+    /// Opens the state in `dir`, with a new, empty log: the last resort of recovery. `dir` is a copy that
+    /// lacks `log` and `log.redb`.
     ///
     /// # Errors
     ///
-    /// [`OpenError::WrongIdentity`] if the state records another owner; recovery then retries with that one. [`OpenError::Damaged`] if
-    /// the state is lost too. The default always fails.
+    /// [`OpenError::WrongIdentity`] if the state records another owner; recovery then retries with that one.
+    /// [`OpenError::Damaged`] if the state is lost too. The default always fails.
     fn open_without_log(
         &self,
         dir: &Path,
@@ -133,7 +138,8 @@ pub trait Store: Send + Sync + 'static {
         Err(OpenError::Io { file: dir.into(), error })
     }
 
-    /// Inspects the stopped node in `dir` without changing it. With `None`, the default, recovery opens a copy instead.
+    /// Inspects the stopped node in `dir` without changing it. With `None`, the default, recovery opens a
+    /// copy instead.
     ///
     /// # Errors
     ///
@@ -143,13 +149,15 @@ pub trait Store: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Describes why the store in `dir` cannot be opened. Override it to name a command of the program, such as a migration.
+    /// Describes why the store in `dir` cannot be opened. Override it to name a command of the program, such
+    /// as a migration.
     fn explain(&self, dir: &Path, error: &OpenError) -> String {
         let _ = dir;
         error.to_string()
     }
 
-    /// Called after a graceful stop of the node in `dir`, for what [`Recorded`](crate::Recorded) keeps in memory.
+    /// Called after a graceful stop of the node in `dir`, for what [`Recorded`](crate::Recorded) keeps in
+    /// memory.
     #[doc(hidden)]
     fn save_history(&self, dir: &Path, reader: &Self::Reader, cluster: ClusterId) -> io::Result<()> {
         let _ = (dir, reader, cluster);
@@ -165,15 +173,17 @@ pub trait Queryable: Store {
     /// The state at one log index.
     type View;
 
-    /// Calls `read` with the current state, and returns its result and the index of the last entry in that state.
+    /// Calls `read` with the current state, and returns its result and the index of the last entry in that
+    /// state.
     ///
     /// # Errors
     ///
     /// The state is closed or unreadable.
     fn read<T>(reader: &Self::Reader, read: impl FnOnce(&Self::View) -> T) -> io::Result<(T, Index)>;
 
-    /// As [`read`](Self::read), for a query, which runs on a blocking thread and may take long. Override it if `read` would delay
-    /// writes or other reads meanwhile. A wrapper of `InMemory` must forward it, or a slow query stops writes.
+    /// As [`read`](Self::read), for a query, which runs on a blocking thread and may take long. Override it
+    /// if `read` would delay writes or other reads meanwhile. A wrapper of `InMemory` must forward it, or a
+    /// slow query stops writes.
     ///
     /// # Errors
     ///
@@ -203,7 +213,8 @@ impl StoreOptions {
     }
 }
 
-/// Whether `dir` has the state of a supplied store or a write-ahead log. Opening then reports what is missing or foreign.
+/// Whether `dir` has the state of a supplied store or a write-ahead log. Opening then reports what is missing
+/// or foreign.
 ///
 /// # Errors
 ///

@@ -40,7 +40,8 @@ mod implementation {
         GrpcNetwork::with_connector(config, tls.clone(), id).map_err(Failure::refused)
     }
 
-    /// Checks that the certificate has the names that peers and clients verify, and the client name for calls to other nodes.
+    /// Checks that the certificate has the names that peers and clients verify, and the client name for calls
+    /// to other nodes.
     pub(crate) fn check_names(tls: &Tls, id: u64) -> Result<()> {
         for subject in [Subject::Node(&id.to_string()), Subject::AnyNode, Subject::Client] {
             tls.check_own(subject).map_err(Failure::usage)?;

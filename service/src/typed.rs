@@ -1,4 +1,5 @@
-//! The node of an [`Application`]: it serves the typed protocol, and records what it applies for subscriptions.
+//! The node of an [`Application`]: it serves the typed protocol, and records what it applies for
+//! subscriptions.
 
 mod data;
 mod recorded;
@@ -51,7 +52,8 @@ impl<A: Application> NodeHandle<A> {
         tokio::task::spawn_blocking(evaluate).await??.0
     }
 
-    /// Waits until the state satisfies `freshness`, and returns the time for `query_at`. That can cost an entry, unless nothing uses it.
+    /// Waits until the state satisfies `freshness`, and returns the time for `query_at`. That can cost an
+    /// entry, unless nothing uses it.
     async fn await_state(&self, freshness: Freshness) -> Result<LogTime, ReadError<TypesOf<A>>> {
         if ignores_time::<A>() {
             self.raft().read_with(freshness).await.map(|_| LogTime::ZERO)

@@ -88,7 +88,8 @@ pub trait ConnectionExt {
     /// A connection to the node at `address`, for a call that is not retried.
     fn stub(&self, address: &str, target: Target<'_>) -> impl Future<Output = Result<Stub, Status>>;
 
-    /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's cluster.
+    /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's
+    /// cluster.
     fn cluster_of(&self, index: Option<Index>) -> String;
 
     /// The client with a counter of its own for attempts whose outcome was unknown.
@@ -123,7 +124,8 @@ impl ConnectionExt for Connection {
     }
 }
 
-/// Waits for the first response. Call it within [`ConnectionExt::call`], which then retries a stream that starts with a failure.
+/// Waits for the first response. Call it within [`ConnectionExt::call`], which then retries a stream that
+/// starts with a failure.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Brings a voter that has lost data back under its id. `tests/internal/tests/driver/healing.rs` runs this under faults.
+//! Brings a voter that has lost data back under its id. `tests/internal/tests/driver/healing.rs` runs this
+//! under faults.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! A state machine that deduplicates orders by a key from the client, and keeps each key for a day of log time.
+//! A state machine that deduplicates orders by a key from the client, and keeps each key for a day of log
+//! time.
 
 use openconsensus::{ApplyBatch, TypeConfig};
 use openconsensus_redb::redb::{ReadableTable, TableDefinition};

@@ -128,7 +128,8 @@ impl RequestTransport<Counter> for InProcess {
         request: InstallSnapshot<Counter>,
         mut data: SnapshotStream,
     ) -> Result<InstallSnapshotResponse, NetworkError> {
-        // `None` marks the end. If this call fails or is dropped before that, the peer's stream ends with an error.
+        // `None` marks the end. If this call fails or is dropped before that, the peer's stream ends with an
+        // error.
         let (mut sender, chunks) = futures::channel::mpsc::channel(1);
         let chunks = stream::try_unfold(chunks, async |mut chunks| {
             let chunk: Option<_> = chunks.next().await.ok_or(io::ErrorKind::ConnectionAborted)?;

@@ -1,4 +1,5 @@
-//! A state of the snapshot store in its second schema version, which has added a field and the command that changes it.
+//! A state of the snapshot store in its second schema version, which has added a field and the command that
+//! changes it.
 
 use std::collections::HashMap;
 

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use openconsensus::{AsyncRuntime, BoxFuture, MaybeSend, MaybeSync, TokioRuntime};
 
-/// A type-erased [`AsyncRuntime`], so that the same network and fault injectors work on tokio, in a simulation and on
-/// any other executor. Clones share the runtime.
+/// A type-erased [`AsyncRuntime`], so that the same network and fault injectors work on tokio, in a
+/// simulation and on any other executor. Clones share the runtime.
 ///
-/// It can have an event observer ([`with_notes`](Self::with_notes)). A simulation uses one to record its trace.
+/// It can have an event observer ([`with_notes`](Self::with_notes)). A simulation uses one to record its
+/// trace.
 #[derive(Clone)]
 pub struct AnyRuntime {
     runtime: Arc<dyn Erased>,

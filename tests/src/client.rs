@@ -42,8 +42,8 @@ impl Client {
         Self { cluster, leader: None }
     }
 
-    /// Writes through the current leader. Retries for up to a minute, but only after errors which guarantee that
-    /// nothing was appended.
+    /// Writes through the current leader. Retries for up to a minute, but only after errors which guarantee
+    /// that nothing was appended.
     ///
     /// # Panics
     ///
@@ -69,7 +69,8 @@ impl Client {
                 Err(WriteError::Dropped | WriteError::TooLarge { .. }) => return Outcome::Absent,
                 Err(WriteError::Unknown { .. }) => {
                     self.leader = None;
-                    // A stopped node fails at once. Without a delay, a caller's loop would starve other tasks.
+                    // A stopped node fails at once. Without a delay, a caller's loop would starve other
+                    // tasks.
                     sleep(RETRY_DELAY).await; // paces the attempts
                     return Outcome::Unknown;
                 }

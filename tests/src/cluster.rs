@@ -18,8 +18,8 @@ use crate::network::MemNetwork;
 use crate::runtime::CrashRuntime;
 use crate::store_faults::StoreFaults;
 
-/// The wait for a leader after the first campaign. The nth campaign waits n times as long, so that a slow machine
-/// eventually gets enough time.
+/// The wait for a leader after the first campaign. The nth campaign waits n times as long, so that a slow
+/// machine eventually gets enough time.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The waits of all campaigns add up to a minute.
@@ -27,7 +27,8 @@ const CAMPAIGNS_MAX: u32 = 15;
 
 /// A key-value cluster over a [`MemNetwork`], with in-memory stores. Clones share the cluster.
 ///
-/// A node's stores survive a stop or crash. Most methods panic on misuse, such as stopping a node that is not running.
+/// A node's stores survive a stop or crash. Most methods panic on misuse, such as stopping a node that is not
+/// running.
 #[derive(Clone)]
 pub struct Cluster {
     shared: Arc<Shared>,
@@ -56,9 +57,9 @@ pub enum StateKind {
 }
 
 impl ClusterOptions {
-    /// A configuration with long timeouts, so that a starved thread causes no election, aborted transfer or step-down.
-    /// A test that removes the leader can call [`Cluster::elect_instead_of`] instead of waiting for the election
-    /// timeout.
+    /// A configuration with long timeouts, so that a starved thread causes no election, aborted transfer or
+    /// step-down. A test that removes the leader can call [`Cluster::elect_instead_of`] instead of waiting
+    /// for the election timeout.
     pub fn config() -> Config {
         Config {
             // Most tests check a node's own response, including `NotLeader`.
@@ -149,7 +150,8 @@ impl Cluster {
         self.launch_boxed(id).await
     }
 
-    /// The box makes this crate compile the node. Without optimization, all test programs then share that code.
+    /// The box makes this crate compile the node. Without optimization, all test programs then share that
+    /// code.
     fn launch_boxed(&self, id: u64) -> BoxFuture<'_, Result<Raft<Kv>, StartError>> {
         Box::pin(self.launch(id))
     }
@@ -236,8 +238,8 @@ impl Cluster {
         });
     }
 
-    /// Changes the configuration of node `id` only, until its next start. For example, a short election timeout lets an
-    /// isolated node notice the partition quickly while the others stay stable.
+    /// Changes the configuration of node `id` only, until its next start. For example, a short election
+    /// timeout lets an isolated node notice the partition quickly while the others stay stable.
     ///
     /// # Panics
     ///
@@ -306,8 +308,8 @@ impl Cluster {
         Client::new(self.clone())
     }
 
-    /// Waits for a ready leader among the running nodes: one that a quorum follows and that has applied an entry of its
-    /// term.
+    /// Waits for a ready leader among the running nodes: one that a quorum follows and that has applied an
+    /// entry of its term.
     pub async fn leader(&self) -> u64 {
         self.leader_among(&self.running()).await
     }
@@ -317,7 +319,8 @@ impl Cluster {
         eventually("a leader", || self.find_leader(ids).ok_or_else(|| self.clone())).await
     }
 
-    /// Elects a successor to the crashed or partitioned leader `old`, without waiting for an election timeout.
+    /// Elects a successor to the crashed or partitioned leader `old`, without waiting for an election
+    /// timeout.
     pub async fn elect_instead_of(&self, old: u64) -> u64 {
         let ids: Vec<u64> = self.running().into_iter().filter(|id| *id != old).collect();
         self.elect_among(&ids).await
@@ -336,8 +339,8 @@ impl Cluster {
         panic!("no leader elected among {ids:?}: {self:?}");
     }
 
-    /// Makes the voters among `ids` forget their leader, then makes the most up-to-date one campaign. Does nothing if
-    /// one of them is the leader.
+    /// Makes the voters among `ids` forget their leader, then makes the most up-to-date one campaign. Does
+    /// nothing if one of them is the leader.
     async fn campaign_among(&self, ids: &[u64]) {
         let rafts = ids.iter().filter_map(|id| Some(self.running_node(*id)?.raft));
         let mut nodes: Vec<_> = rafts.map(|raft| (raft.metrics().latest(), raft)).collect();
@@ -362,8 +365,8 @@ impl Cluster {
         followed_leader(&metrics)
     }
 
-    /// Waits until all of `ids` have committed and applied the same log, asserts that their states are equal, and
-    /// returns the last index.
+    /// Waits until all of `ids` have committed and applied the same log, asserts that their states are equal,
+    /// and returns the last index.
     #[doc(alias = "converge")]
     pub async fn wait_equal(&self, ids: &[u64]) -> u64 {
         let what = format!("nodes {ids:?} to converge");

@@ -11,18 +11,20 @@
 //! | [`EntryCodec`](openconsensus::EntryCodec) | [`check_codec`] | [`Samples`], and some responses |
 //! | [`AsyncRuntime`](openconsensus::AsyncRuntime) | [`check_runtime`] | a function that returns a runtime |
 //!
-//! For a store on files, implement only [`OpenLog`] or [`OpenStateMachine`]. [`OnDisk`] is then its factory, and
-//! supplies the faults.
+//! For a store on files, implement only [`OpenLog`] or [`OpenStateMachine`]. [`OnDisk`] is then its factory,
+//! and supplies the faults.
 //!
-//! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed behaviour
-//! and the expected one. Checks that need a fault the factory cannot inject are reported as skipped, and the report
-//! [says what it has not tested](Report::untested).
+//! A suite runs all its checks and returns a [`Report`]. Each failure states the requirement, the observed
+//! behaviour and the expected one. Checks that need a fault the factory cannot inject are reported as
+//! skipped, and the report [says what it has not tested](Report::untested).
 //!
-//! The suites compare values, so `Command` and `Response` need `PartialEq`, as does any error type inside a response. The log and network
-//! suites need it only for commands, and the state machine suite only for responses. For types without it, use the suites in [`by_codec`].
+//! The suites compare values, so `Command` and `Response` need `PartialEq`, as does any error type inside a
+//! response. The log and network suites need it only for commands, and the state machine suite only for
+//! responses. For types without it, use the suites in [`by_codec`].
 //!
-//! The samples set every field and variant that a part must carry. Terms and indexes in stores reach `i64::MAX`, and ids use all their
-//! bits. If a value comes back changed, the failure names the field and what its loss does to a cluster.
+//! The samples set every field and variant that a part must carry. Terms and indexes in stores reach
+//! `i64::MAX`, and ids use all their bits. If a value comes back changed, the failure names the field and
+//! what its loss does to a cluster.
 //!
 //! The store suites run on any executor. The network suite runs on its factory's runtime.
 //!
@@ -67,8 +69,8 @@
 //!
 //! # Running a suite
 //!
-//! A suite prints the name of each check to standard error before it runs, so a crash names its check. It runs the same under a debugger,
-//! valgrind and nextest.
+//! A suite prints the name of each check to standard error before it runs, so a crash names its check. It
+//! runs the same under a debugger, valgrind and nextest.
 //!
 //! | variable | effect |
 //! | --- | --- |
@@ -76,12 +78,13 @@
 //! | `CONFORMANCE_SEED=7` | repeats the random check that has printed this seed |
 //! | `CONFORMANCE_HANG_SECONDS=600` | sets the time without progress after which a check fails. The default is 120 |
 //!
-//! A check makes progress when a call of the store returns, or the store writes to a [`Disk`](crate::disk::Disk). The time for which a debugger
-//! stops the process does not count. If a store that hangs blocks the suite's thread, as in `drop`, the suite prints its report so far and aborts
-//! the process.
+//! A check makes progress when a call of the store returns, or the store writes to a
+//! [`Disk`](crate::disk::Disk). The time for which a debugger stops the process does not count. If a store
+//! that hangs blocks the suite's thread, as in `drop`, the suite prints its report so far and aborts the
+//! process.
 //!
-//! A failed check always fails the suite. To leave out one that cannot judge your store, wrap the suite in [`excluding`]. Some checks of
-//! durability run only once the others pass, so a second run may name more.
+//! A failed check always fails the suite. To leave out one that cannot judge your store, wrap the suite in
+//! [`excluding`]. Some checks of durability run only once the others pass, so a second run may name more.
 
 mod address;
 pub mod by_codec;

@@ -11,8 +11,8 @@ const COPY_TIMEOUT: Duration = Duration::from_mins(1);
 /// The files in and below a directory, by relative path.
 pub type Image = BTreeMap<PathBuf, Vec<u8>>;
 
-/// Reads all files in and below `dir`, and skips those that are removed meanwhile. Files with one of the `blank` extensions are
-/// recorded as empty, which suits large preallocated files.
+/// Reads all files in and below `dir`, and skips those that are removed meanwhile. Files with one of the
+/// `blank` extensions are recorded as empty, which suits large preallocated files.
 ///
 /// # Errors
 ///
@@ -52,8 +52,8 @@ pub fn write(image: &Image, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies the files and directories of `from` into `to`, at a moment when none changes. For an open store, the copy is what a killed process leaves.
-/// See [`read`] for `blank`.
+/// Copies the files and directories of `from` into `to`, at a moment when none changes. For an open store,
+/// the copy is what a killed process leaves. See [`read`] for `blank`.
 ///
 /// # Errors
 ///

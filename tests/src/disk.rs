@@ -1,7 +1,8 @@
 //! [`Disk`]: a real directory that can lose power, for any store on files.
 //!
-//! The conformance suites use it through [`OnDisk`](crate::conformance::OnDisk). It tracks which of the directory's bytes and names are
-//! durable. From that it derives the *crash images* that a kill, a power loss or an I/O error can leave on Linux.
+//! The conformance suites use it through [`OnDisk`](crate::conformance::OnDisk). It tracks which of the
+//! directory's bytes and names are durable. From that it derives the *crash images* that a kill, a power loss
+//! or an I/O error can leave on Linux.
 //!
 //! # Faults
 //!
@@ -16,8 +17,9 @@
 //! | a slow build | pauses the build's reads and writes, while the suite applies and flushes | a copy of a live file; a position from another moment than the data |
 //! | corruption | flips a bit of a file in `snapshots`, or calls your `OpenLog::damage` | a missing checksum; a corrupt log that appears shorter |
 //!
-//! The suites accept two kinds of refusal to start, and list them under "NOT TESTED". A store may refuse after failed I/O, provided that it starts
-//! after a reboot. And a log may report reordered writes as corruption. A store that does start must have the right data.
+//! The suites accept two kinds of refusal to start, and list them under "NOT TESTED". A store may refuse
+//! after failed I/O, provided that it starts after a reboot. And a log may report reordered writes as
+//! corruption. A store that does start must have the right data.
 //!
 //! # Assumptions
 //!
@@ -34,20 +36,24 @@
 //! The manual pages guarantee less than databases need, and file systems differ widely beyond them (Pillai et
 //! al., *All File Systems Are Not Created Equal*, OSDI 2014). The disk makes these choices:
 //!
-//! * A sector of 512 bytes is atomic, and a write changes no other bytes. An overwrite is short only at a page boundary.
+//! * A sector of 512 bytes is atomic, and a write changes no other bytes. An overwrite is short only at a
+//!   page boundary.
 //! * `ftruncate` and `fallocate` change the length atomically. Unwritten bytes are zeros, never garbage.
-//! * A rename is atomic, and durable once either directory is fsynced. A crash keeps all unsynced directory entries, or none.
+//! * A rename is atomic, and durable once either directory is fsynced. A crash keeps all unsynced directory
+//!   entries, or none.
 //! * A failed fsync loses all its pages, whereas a failed fsync of a directory can be repeated.
 //! * Only `POSIX_FADV_DONTNEED` and a read with `O_DIRECT` evict pages, and not those of a shared memory map.
 //!
 //! # What it sees
 //!
-//! [`intercept_io!`](crate::intercept_io) defines the C library's I/O functions for the whole test program, including its C and C++ code and shared libraries.
-//! The suites also turn on rustix's feature `use-libc`, so its calls arrive there. None of this needs a privilege, or a change to the store.
-//! It covers SQLite, redb, fjall, RocksDB, LMDB, `tokio::fs`, `tempfile` and the writes of C's stdio.
+//! [`intercept_io!`](crate::intercept_io) defines the C library's I/O functions for the whole test program,
+//! including its C and C++ code and shared libraries. The suites also turn on rustix's feature `use-libc`, so
+//! its calls arrive there. None of this needs a privilege, or a change to the store. It covers SQLite, redb,
+//! fjall, RocksDB, LMDB, `tokio::fs`, `tempfile` and the writes of C's stdio.
 //!
-//! **The disk cannot judge a store whose I/O bypasses those functions.** It takes an unseen sync for a missing one, so the checks with
-//! a power loss fail, and each failure states this limit. [Exclude](crate::conformance::excluding) those checks, and test durability in another way.
+//! **The disk cannot judge a store whose I/O bypasses those functions.** It takes an unseen sync for a
+//! missing one, so the checks with a power loss fail, and each failure states this limit.
+//! [Exclude](crate::conformance::excluding) those checks, and test durability in another way.
 //!
 //! | if the store uses | the disk misses |
 //! | --- | --- |
@@ -55,16 +61,19 @@
 //! | io_uring, Linux AIO, or another process on its files | the same |
 //! | a writable memory map on pages that a failed fsync has lost | that a page is written again with equal bytes. `sync_and_evict` before the map avoids that |
 //!
-//! A stream of stdio that writes to the disk supports neither `freopen` nor wide characters. The reads of a read-only stream never fail.
+//! A stream of stdio that writes to the disk supports neither `freopen` nor wide characters. The reads of a
+//! read-only stream never fail.
 //!
-//! Interception needs 64-bit Linux with glibc. Elsewhere, or without the macro, the disk simulates only corruption and kills between
-//! calls, **which never show a missing fsync**. `Report::untested` lists such gaps, and both assertions print them, even when the test passes.
+//! Interception needs 64-bit Linux with glibc. Elsewhere, or without the macro, the disk simulates only
+//! corruption and kills between calls, **which never show a missing fsync**. `Report::untested` lists such
+//! gaps, and both assertions print them, even when the test passes.
 //!
 //! # A store that crashes the process
 //!
-//! A database that maps its file can die by `SIGBUS` on a crash image. The suites handle no signal, so the process ends as it would
-//! without them, and the last name that the test has printed is that of the check. [Select it](crate::conformance#running-a-suite), and run the test in a debugger.
-//! The check's temporary directories remain.
+//! A database that maps its file can die by `SIGBUS` on a crash image. The suites handle no signal, so the
+//! process ends as it would without them, and the last name that the test has printed is that of the check.
+//! [Select it](crate::conformance#running-a-suite), and run the test in a debugger. The check's temporary
+//! directories remain.
 //!
 //! # Limits
 //!
@@ -72,10 +81,12 @@
 //!
 //! Some bugs remain out of reach:
 //!
-//! * Except in a build, the suites pause a call only where it awaits. They find other races between your threads only by chance.
-//! * Batches and truncations have up to 34,000 entries, and states about 10 MB. These checks, and those of restarts and
-//!   reordered writes, run only once all others pass.
-//! * Torn and reordered writes are a sample. Of a run of writes to one file, the first two and the last two fail.
+//! * Except in a build, the suites pause a call only where it awaits. They find other races between your
+//!   threads only by chance.
+//! * Batches and truncations have up to 34,000 entries, and states about 10 MB. These checks, and those of
+//!   restarts and reordered writes, run only once all others pass.
+//! * Torn and reordered writes are a sample. Of a run of writes to one file, the first two and the last two
+//!   fail.
 //! * Creating, renaming and removing a file never fail, nor does any call while a new store is created.
 //! * No check corrupts the live state.
 //! * A snapshot may omit any table that the samples do not write or `contents` does not read.
@@ -125,12 +136,13 @@ use {attached::Attached, image::Image};
 
 const BROKEN: &str = "the simulated disk cannot read or write its own files";
 
-/// A temporary directory that knows which of its files are durable. Clones share it, and the last one removes it.
+/// A temporary directory that knows which of its files are durable. Clones share it, and the last one removes
+/// it.
 ///
-/// An fsync of a file makes its data durable, and an fsync of a directory its entries. The disk learns of them
-/// from [`intercept_io!`](crate::intercept_io). Without that, or on another system than Linux, every crash is a
-/// kill and no call fails. [The module](crate::disk) lists its assumptions, and
-/// the calls that it sees.
+/// An fsync of a file makes its data durable, and an fsync of a directory its entries. The disk learns of
+/// them from [`intercept_io!`](crate::intercept_io). Without that, or on another system than Linux, every
+/// crash is a kill and no call fails. [The module](crate::disk) lists its assumptions, and the calls that it
+/// sees.
 ///
 /// It is in `TMPDIR` if that is set. Otherwise it prefers `/dev/shm`, if that has a gigabyte free.
 ///
@@ -179,8 +191,8 @@ impl Disk {
     }
 
     /// Opens a database that holds both the log and the state. Call it in both `open` methods: when
-    /// [`check_cluster`](crate::conformance::check_cluster) starts a node, the second call gets a clone of the
-    /// first one's result. Anywhere else, it just calls `open`.
+    /// [`check_cluster`](crate::conformance::check_cluster) starts a node, the second call gets a clone of
+    /// the first one's result. Anywhere else, it just calls `open`.
     ///
     /// # Errors
     ///
@@ -217,8 +229,8 @@ impl Disk {
         self.device().map_or_else(|| self.killed(), |device| self.after(device.crashed().expect(BROKEN)))
     }
 
-    /// Copies after a kill, a power loss and torn writes: before each fsync since the previous call, and now. The
-    /// first call starts the recording.
+    /// Copies after a kill, a power loss and torn writes: before each fsync since the previous call, and now.
+    /// The first call starts the recording.
     ///
     /// A torn file keeps some of its overwritten pages of 4 KiB, and a prefix of what writes have appended.
     pub fn crashes(&self) -> Vec<Self> {
@@ -226,20 +238,20 @@ impl Disk {
         device.crashes().expect(BROKEN).into_iter().map(|image| self.after(image)).collect()
     }
 
-    /// Fails every write and fsync after this many more, with `ENOSPC`. Consecutive writes to one file count as
-    /// one. It replaces any earlier fault, and returns `false` if it cannot inject one.
+    /// Fails every write and fsync after this many more, with `ENOSPC`. Consecutive writes to one file count
+    /// as one. It replaces any earlier fault, and returns `false` if it cannot inject one.
     pub fn fail_after(&self, operations: u64) -> bool {
         self.faults(|faults| faults.fail(Failure::Full, operations)).is_some()
     }
 
-    /// The same for a single operation, with `EIO`. As on Linux, a later fsync succeeds without the data of a failed
-    /// one.
+    /// The same for a single operation, with `EIO`. As on Linux, a later fsync succeeds without the data of a
+    /// failed one.
     pub fn fail_once(&self, operations: u64) -> bool {
         self.faults(|faults| faults.fail(Failure::Write, operations)).is_some()
     }
 
-    /// Runs `work` on a disk with the files of `tree`, and returns them as it has left them. Before each fsync,
-    /// `observe` gets the files, and the path of that fsync. For the tests of this workspace.
+    /// Runs `work` on a disk with the files of `tree`, and returns them as it has left them. Before each
+    /// fsync, `observe` gets the files, and the path of that fsync. For the tests of this workspace.
     #[cfg(target_os = "linux")]
     #[doc(hidden)]
     pub fn record(
@@ -260,7 +272,8 @@ impl Disk {
         Self(Arc::new(Inner { crashes: self.0.crashes.clone(), ..Inner::default() }))
     }
 
-    /// If a kill has left this disk with unsynced data, a power loss at that moment which keeps any of its sectors.
+    /// If a kill has left this disk with unsynced data, a power loss at that moment which keeps any of its
+    /// sectors.
     pub(crate) fn reordered(&self, seed: u64) -> Option<Self> {
         Some(Self::new().after(self.0.crashes.last()?.reordered(seed)?))
     }

@@ -1,7 +1,7 @@
 //! Polls a condition until it holds or a timeout expires.
 //!
-//! The async functions use tokio's clock. Under a paused clock their timeouts are virtual, and can expire before another thread or
-//! process has had time to act. The blocking functions always use real time.
+//! The async functions use tokio's clock. Under a paused clock their timeouts are virtual, and can expire
+//! before another thread or process has had time to act. The blocking functions always use real time.
 
 // `tests/tools/harness` compiles this file too, so it may use only `std` and `tokio::time`.
 
@@ -35,7 +35,8 @@ pub async fn eventually_within<T, E: Debug>(
     what: &str,
     mut check: impl FnMut() -> Result<T, E>,
 ) -> T {
-    // Does not call `poll`: the compiler cannot always prove that a future which awaits an `AsyncFnMut` is `Send`.
+    // Does not call `poll`: the compiler cannot always prove that a future which awaits an `AsyncFnMut` is
+    // `Send`.
     let start = Instant::now();
     loop {
         let interval = match check() {
@@ -62,7 +63,8 @@ pub fn eventually_blocking<T, E: Debug>(what: &str, check: impl FnMut() -> Resul
 
 /// Calls `check` until it returns `Ok`, or `timeout` has passed. A check in progress is never cancelled.
 ///
-/// The interval between checks grows from 2 ms to `interval_max`, so that short waits end promptly and long ones stay cheap.
+/// The interval between checks grows from 2 ms to `interval_max`, so that short waits end promptly and long
+/// ones stay cheap.
 ///
 /// # Errors
 ///

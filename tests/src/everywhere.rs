@@ -1,7 +1,9 @@
-//! A cluster test that runs on any runtime: multi-threaded or current-thread tokio, other executors, and the simulator.
+//! A cluster test that runs on any runtime: multi-threaded or current-thread tokio, other executors, and the
+//! simulator.
 //!
-//! It uses only what [`AsyncRuntime`] offers: tasks, a clock and timers. Its deadlines follow that clock. Its stores
-//! hold an `Rc` with the feature `single-threaded` and an `Arc` without it. With the feature, most steps run a second time, on a `RequestNetwork`.
+//! It uses only what [`AsyncRuntime`] offers: tasks, a clock and timers. Its deadlines follow that clock. Its
+//! stores hold an `Rc` with the feature `single-threaded` and an `Arc` without it. With the feature, most
+//! steps run a second time, on a `RequestNetwork`.
 
 mod nodes;
 mod outcomes;
@@ -13,8 +15,9 @@ mod stores;
 
 use openconsensus::AsyncRuntime;
 
-/// Takes a cluster through elections, writes, reads on every node, a leader crash, a leadership transfer, membership
-/// changes, catch-up by snapshot, a restart and shutdown. `factory` returns the runtime for one start of one node.
+/// Takes a cluster through elections, writes, reads on every node, a leader crash, a leadership transfer,
+/// membership changes, catch-up by snapshot, a restart and shutdown. `factory` returns the runtime for one
+/// start of one node.
 ///
 /// # Panics
 ///

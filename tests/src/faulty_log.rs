@@ -10,8 +10,8 @@ use openconsensus::{
 
 use crate::store_faults::StoreFaults;
 
-/// Wraps a log store, and fails, stalls or delays its writes as its [`StoreFaults`] direct. Loads and reads always
-/// succeed.
+/// Wraps a log store, and fails, stalls or delays its writes as its [`StoreFaults`] direct. Loads and reads
+/// always succeed.
 #[derive(Clone, Debug)]
 pub struct FaultyLog<L> {
     inner: L,

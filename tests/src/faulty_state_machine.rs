@@ -9,8 +9,8 @@ use openconsensus::{
 
 use crate::store_faults::StoreFaults;
 
-/// Wraps a state machine, and fails, stalls or delays it as its [`StoreFaults`] direct. Applying a batch, a flush, and
-/// building, installing or removing a snapshot each count as a write.
+/// Wraps a state machine, and fails, stalls or delays it as its [`StoreFaults`] direct. Applying a batch, a
+/// flush, and building, installing or removing a snapshot each count as a write.
 #[derive(Clone, Debug)]
 pub struct FaultyStateMachine<S> {
     inner: S,

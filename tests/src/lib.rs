@@ -1,14 +1,15 @@
 //! Test harness for openconsensus: in-process clusters with fault injection, simulators and history checkers.
 //!
 //! - [`conformance`] checks an application's own stores, network, codec and runtime, alone and in a cluster.
-//! - [`MemNetwork`] carries messages and snapshots in memory. It can partition nodes, and delay, drop, duplicate and
-//!   reorder messages.
-//! - [`FaultyLog`] and [`FaultyStateMachine`] fail, stall or delay writes, controlled by a [`StoreFaults`] handle.
+//! - [`MemNetwork`] carries messages and snapshots in memory. It can partition nodes, and delay, drop,
+//!   duplicate and reorder messages.
+//! - [`FaultyLog`] and [`FaultyStateMachine`] fail, stall or delay writes, controlled by a [`StoreFaults`]
+//!   handle.
 //! - [`CrashRuntime`] runs a node on tokio and can crash it at any await point.
-//! - [`Cluster`] combines these with `openconsensus-memstore`. [`Client`] and [`Load`] write to it; [`Writes`] and
-//!   [`Register`] check the outcomes.
-//! - [`sim_runtime`] runs whole nodes reproducibly, on one thread in virtual time. It tests the driver, and an
-//!   application's own state machine and store. It needs the default feature `simulators`.
+//! - [`Cluster`] combines these with `openconsensus-memstore`. [`Client`] and [`Load`] write to it;
+//!   [`Writes`] and [`Register`] check the outcomes.
+//! - [`sim_runtime`] runs whole nodes reproducibly, on one thread in virtual time. It tests the driver, and
+//!   an application's own state machine and store. It needs the default feature `simulators`.
 //! - [`everywhere`] is a cluster test that runs on any runtime.
 //! - [`linearizability`] checks client histories against a sequential model.
 //! - [`disk`] simulates power loss and I/O errors under any store on real files.
@@ -44,7 +45,8 @@ mod scoped;
 #[cfg(feature = "simulators")]
 pub mod sim_runtime;
 mod store_faults;
-// `sim_runtime` shares it with the library's own simulators. Like every hidden item, it may change in any release.
+// `sim_runtime` shares it with the library's own simulators. Like every hidden item, it may change in any
+// release.
 #[cfg(feature = "simulators")]
 #[doc(hidden)]
 pub mod verdict;

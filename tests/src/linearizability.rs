@@ -1,8 +1,9 @@
 //! A linearizability checker for client histories.
 //!
-//! Clients record calls and outcomes in a [`History`], and a [`Model`] gives the sequential specification. [`check`]
-//! searches for an order in which each operation takes effect between its call and its return, and the model gives every
-//! observed response. If there is none, it prints the smallest violating part as a timeline.
+//! Clients record calls and outcomes in a [`History`], and a [`Model`] gives the sequential specification.
+//! [`check`] searches for an order in which each operation takes effect between its call and its return, and
+//! the model gives every observed response. If there is none, it prints the smallest violating part as a
+//! timeline.
 //!
 //! An operation has one of three outcomes:
 //!
@@ -24,10 +25,10 @@
 //! check(&KvModel::new(), &recorder.history(), &Limits::default()).assert_linearizable();
 //! ```
 //!
-//! The search is Wing and Gong's, with Lowe's memoisation: each configuration (a set of linearized operations and the
-//! state after them) is visited once. Operations on different [keys](Model::key) are checked separately, which is sound
-//! because linearizability is local. Three pruning rules keep histories with many unknown outcomes tractable;
-//! `search.rs` justifies each.
+//! The search is Wing and Gong's, with Lowe's memoisation: each configuration (a set of linearized operations
+//! and the state after them) is visited once. Operations on different [keys](Model::key) are checked
+//! separately, which is sound because linearizability is local. Three pruning rules keep histories with many
+//! unknown outcomes tractable; `search.rs` justifies each.
 
 mod chart;
 mod check;

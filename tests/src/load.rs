@@ -12,7 +12,8 @@ use crate::writes::Writes;
 
 /// Closed-loop clients that write a new key with every request.
 ///
-/// They keep the runtime busy, so a paused tokio clock advances only if the test calls `tokio::time::advance`.
+/// They keep the runtime busy, so a paused tokio clock advances only if the test calls
+/// `tokio::time::advance`.
 #[derive(Debug)]
 pub struct Load {
     writes: Arc<Writes>,

@@ -26,8 +26,8 @@ use crate::any_runtime::AnyRuntime;
 
 /// An in-memory network. Clones share the network.
 ///
-/// Without faults, each link is ordered and lossless. A partition drops the messages in flight. A disconnected node is
-/// reported to its peers as unreachable.
+/// Without faults, each link is ordered and lossless. A partition drops the messages in flight. A
+/// disconnected node is reported to its peers as unreachable.
 pub struct MemNetwork<C: TypeConfig> {
     hub: Arc<Hub<C>>,
 }
@@ -132,7 +132,8 @@ struct Connected<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> MemNetwork<C> {
-    /// Creates a network on tokio, without nodes or faults. `seed` determines which messages later faults hit.
+    /// Creates a network on tokio, without nodes or faults. `seed` determines which messages later faults
+    /// hit.
     pub fn new(seed: u64) -> Self {
         Self::on(AnyRuntime::tokio(), seed)
     }
@@ -223,8 +224,8 @@ impl<C: TypeConfig> MemNetwork<C> {
         self.change(|state| state.link_faults.insert((from, to), faults));
     }
 
-    /// Limits the bandwidth of the link from `from` to `to`. Messages wait behind earlier ones, and are dropped while the
-    /// queue is ten seconds long. Each snapshot transfer has the same limit, separately.
+    /// Limits the bandwidth of the link from `from` to `to`. Messages wait behind earlier ones, and are
+    /// dropped while the queue is ten seconds long. Each snapshot transfer has the same limit, separately.
     ///
     /// # Panics
     ///
@@ -234,7 +235,8 @@ impl<C: TypeConfig> MemNetwork<C> {
         self.change(|state| state.bandwidths.insert((from, to), bytes_per_second));
     }
 
-    /// How long the links need to send their queues. A queued message keeps the bandwidth at which it was sent.
+    /// How long the links need to send their queues. A queued message keeps the bandwidth at which it was
+    /// sent.
     #[doc(hidden)]
     pub fn backlog(&self) -> Duration {
         self.hub.lock().busy_until.saturating_duration_since(self.hub.runtime.now())

@@ -21,7 +21,8 @@ pub struct Caught {
     pub place: String,
 }
 
-/// Calls `run`, and returns its panic, if any, without printing it. Panics on other threads are printed as usual.
+/// Calls `run`, and returns its panic, if any, without printing it. Panics on other threads are printed as
+/// usual.
 ///
 /// After a panic, state that `run` mutated may be inconsistent. Use it only for diagnostics.
 pub fn catch<R>(run: impl FnOnce() -> R) -> Result<R, Caught> {

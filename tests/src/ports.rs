@@ -27,8 +27,8 @@ pub(crate) fn allocate(ports: Range<u16>, count: u16) -> Option<u16> {
     Some(first)
 }
 
-/// Binds `address` without listening. A child that another thread is spawning holds a copy of the socket until it
-/// executes its program, and the copy of a listener would block the port.
+/// Binds `address` without listening. A child that another thread is spawning holds a copy of the socket
+/// until it executes its program, and the copy of a listener would block the port.
 pub(crate) fn probe(address: SocketAddrV4) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(cfg!(unix))?;

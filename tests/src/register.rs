@@ -7,7 +7,8 @@ use openconsensus_memstore::kv::Response;
 use crate::client::{Client, Outcome, put};
 use crate::linearizability::{self, KvModel, KvRequest, KvResponse, Limits, Recorder, check};
 
-/// A key that writers set to 1, 2, 3 and so on, concurrently with any number of readers. Every operation is recorded.
+/// A key that writers set to 1, 2, 3 and so on, concurrently with any number of readers. Every operation is
+/// recorded.
 #[derive(Debug)]
 pub struct Register {
     key: String,

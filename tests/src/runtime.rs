@@ -7,8 +7,8 @@ use std::time::Instant;
 use openconsensus::{AsyncRuntime, MaybeSend, TokioRuntime};
 use tokio::task::JoinHandle;
 
-/// Runs one node on tokio. [`crash`](Self::crash) aborts all its tasks, like killing its process. Clones share the
-/// tasks.
+/// Runs one node on tokio. [`crash`](Self::crash) aborts all its tasks, like killing its process. Clones
+/// share the tasks.
 #[derive(Clone, Debug)]
 pub struct CrashRuntime {
     seed: u64,

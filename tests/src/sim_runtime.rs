@@ -1,20 +1,20 @@
-//! The driver simulator: real [`Raft`](openconsensus::Raft) nodes and hosts on a deterministic executor, in virtual
-//! time.
+//! The driver simulator: real [`Raft`](openconsensus::Raft) nodes and hosts on a deterministic executor, in
+//! virtual time.
 //!
-//! Unlike the library's own engine simulators, which step bare engines, it runs the
-//! driver, the handles and an application's own stores. Everything runs on one thread, and a seed chooses the order of
-//! tasks.
+//! Unlike the library's own engine simulators, which step bare engines, it runs the driver, the handles and
+//! an application's own stores. Everything runs on one thread, and a seed chooses the order of tasks.
 //!
-//! - [`Sim`] is a simulation, [`SimRuntime`] the [`AsyncRuntime`](openconsensus::AsyncRuntime) of one process in it,
-//!   with a clock of its own ([`NodeClock`]); it can be killed and paused.
-//! - [`SimCluster`] is a single group over an application's state machine and log ([`SimApplication`]). **Start here
-//!   unless you use [`Host`](openconsensus::Host).**
-//! - [`SimHosts`] is a set of hosts with clocks, disks and a network. It injects faults on demand or at random
-//!   ([`Disturbances`]), and [checks](SimHosts::check) safety throughout. [`SimGroup`] gives access to one group's
-//!   nodes, and has clients for it. **Start here for Multi-Raft.**
-//! - [`KvApplication`] is the key-value store of `openconsensus-memstore` as an application. [`KvWorkload`] runs
-//!   clients against it and records their history, and [`KvCampaign`] combines both with faults and a linearizability
-//!   check. [`FeatureCampaign`] lets the seed add every feature of the library, and faults that do not heal.
+//! - [`Sim`] is a simulation, [`SimRuntime`] the [`AsyncRuntime`](openconsensus::AsyncRuntime) of one process
+//!   in it, with a clock of its own ([`NodeClock`]); it can be killed and paused.
+//! - [`SimCluster`] is a single group over an application's state machine and log ([`SimApplication`]).
+//!   **Start here unless you use [`Host`](openconsensus::Host).**
+//! - [`SimHosts`] is a set of hosts with clocks, disks and a network. It injects faults on demand or at
+//!   random ([`Disturbances`]), and [checks](SimHosts::check) safety throughout. [`SimGroup`] gives access to
+//!   one group's nodes, and has clients for it. **Start here for Multi-Raft.**
+//! - [`KvApplication`] is the key-value store of `openconsensus-memstore` as an application. [`KvWorkload`]
+//!   runs clients against it and records their history, and [`KvCampaign`] combines both with faults and a
+//!   linearizability check. [`FeatureCampaign`] lets the seed add every feature of the library, and faults
+//!   that do not heal.
 //! - [`for_seeds`] runs a simulation for many seeds, and prints how to reproduce a failure.
 
 mod application;

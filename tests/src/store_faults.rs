@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use crate::any_runtime::AnyRuntime;
 
-/// Controls the faults of a [`FaultyLog`](crate::FaultyLog) or [`FaultyStateMachine`](crate::FaultyStateMachine).
-/// Initially there are none. Clones share the settings.
+/// Controls the faults of a [`FaultyLog`](crate::FaultyLog) or
+/// [`FaultyStateMachine`](crate::FaultyStateMachine). Initially there are none. Clones share the settings.
 #[derive(Clone, Debug)]
 pub struct StoreFaults {
     runtime: AnyRuntime,
@@ -33,7 +33,8 @@ struct Plan {
     fails_late: bool,
     is_full: bool,
     is_stalled: bool,
-    /// The delay before a write reaches the disk. Unless the range is empty, a second delay follows the write.
+    /// The delay before a write reaches the disk. Unless the range is empty, a second delay follows the
+    /// write.
     latency: Range<Duration>,
     /// The additional time that a state machine needs for each entry, and for each snapshot install.
     entry_time: Duration,
@@ -112,8 +113,8 @@ impl StoreFaults {
         self.lock().latency = delay..delay;
     }
 
-    /// Makes a state machine spend `time` on each entry that it applies. Unlike with [`slow_down`](Self::slow_down), larger
-    /// batches do not help it to catch up.
+    /// Makes a state machine spend `time` on each entry that it applies. Unlike with
+    /// [`slow_down`](Self::slow_down), larger batches do not help it to catch up.
     pub fn slow_down_entries(&self, time: Duration) {
         self.lock().entry_time = time;
     }
@@ -123,14 +124,14 @@ impl StoreFaults {
         self.lock().install_time = time;
     }
 
-    /// Delays every later write twice, each time by a random duration in `latency`: before it reaches the disk, and
-    /// before it returns.
+    /// Delays every later write twice, each time by a random duration in `latency`: before it reaches the
+    /// disk, and before it returns.
     pub fn set_latency(&self, latency: Range<Duration>) {
         self.lock().latency = latency;
     }
 
-    /// Splits every later append into two writes with a delay between them, so that a crash can leave a prefix of the
-    /// entries.
+    /// Splits every later append into two writes with a delay between them, so that a crash can leave a
+    /// prefix of the entries.
     pub fn tear_appends(&self) {
         self.lock().is_torn = true;
     }
@@ -156,8 +157,8 @@ impl StoreFaults {
         self.lock().failed
     }
 
-    /// Runs before every write, and injects stalls, delays and failures. `what` describes the write in the trace.
-    /// Returns the write's number, for [`after_write`](Self::after_write).
+    /// Runs before every write, and injects stalls, delays and failures. `what` describes the write in the
+    /// trace. Returns the write's number, for [`after_write`](Self::after_write).
     pub(crate) async fn before_write(&self, what: &str) -> io::Result<u64> {
         let (number, failure) = {
             let mut plan = self.lock();

@@ -1,12 +1,12 @@
 //! The file and display formats of keys and values: tab-separated lines and JSON lines.
 //!
-//! **Tab-separated**: `key<TAB>value`, one pair a line. In both, a backslash begins an escape: `\t`, `\n`, `\r`, `\\`,
-//! and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are written as `\xNN`. So is a
-//! quote at the start of a field. Other programs write backslashes as data, so a line that has an escape, or that could be a
-//! header, ends with a third column: `#escaped`.
+//! **Tab-separated**: `key<TAB>value`, one pair a line. In both, a backslash begins an escape: `\t`, `\n`,
+//! `\r`, `\\`, and `\xNN` for any byte. Bytes that are not UTF-8, control characters and byte-order marks are
+//! written as `\xNN`. So is a quote at the start of a field. Other programs write backslashes as data, so a
+//! line that has an escape, or that could be a header, ends with a third column: `#escaped`.
 //!
-//! **JSON lines**: `{"key": "...", "value": "..."}`, one object a line. A value that is not UTF-8 is written in
-//! hexadecimal as `"value_hex": "00ff"` in place of `"value"`, and such a key as `"key_hex"`.
+//! **JSON lines**: `{"key": "...", "value": "..."}`, one object a line. A value that is not UTF-8 is written
+//! in hexadecimal as `"value_hex": "00ff"` in place of `"value"`, and such a key as `"key_hex"`.
 
 use std::fmt::Write as _;
 use std::io;
@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 pub use crate::outcome::printable;
 
 pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// The third column of a line that is a pair with escapes. It is on each such line, so that it survives `grep`, `sort` and
-/// `split`, and says nothing about lines from another source.
+/// The third column of a line that is a pair with escapes. It is on each such line, so that it survives
+/// `grep`, `sort` and `split`, and says nothing about lines from another source.
 pub(crate) const EXPORT_MARK: &str = "#escaped";
 
 /// A key and its value.

@@ -33,9 +33,11 @@ pub trait Sink: Clone + Send + Sync + 'static {
     /// The keys that the store can hold. Lines with other keys are malformed.
     const KEYS: Keys;
 
-    /// Durably writes the pairs; of two with the same key, the later wins. Concurrent calls have disjoint keys.
+    /// Durably writes the pairs; of two with the same key, the later wins. Concurrent calls have disjoint
+    /// keys.
     ///
-    /// After [`Exit::Refused`] the import retries smaller parts, to find the rejected line. Any other error stops it.
+    /// After [`Exit::Refused`] the import retries smaller parts, to find the rejected line. Any other error
+    /// stops it.
     fn write(&self, pairs: Vec<Pair>) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -79,7 +81,8 @@ pub struct Summary {
     pub seconds: f64,
 }
 
-/// Imports the input, and passes the summary to `report`, also after a failure. Returns [`Exit::Done`] only if every line was imported.
+/// Imports the input, and passes the summary to `report`, also after a failure. Returns [`Exit::Done`] only
+/// if every line was imported.
 ///
 /// # Errors
 ///

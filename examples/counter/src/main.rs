@@ -1,5 +1,5 @@
-//! A replicated counter that survives crashes: three nodes in one process, which talk over gRPC and store on disk.
-//! Each run adds one to it: `cargo run -p counter`, and once more.
+//! A replicated counter that survives crashes: three nodes in one process, which talk over gRPC and store on
+//! disk. Each run adds one to it: `cargo run -p counter`, and once more.
 
 use openconsensus::{ApplyBatch, Config, InitializeError, PostcardCodec, Raft, TokioRuntime, TypeConfig};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork, GrpcServer};

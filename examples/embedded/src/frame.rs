@@ -1,4 +1,5 @@
-//! The framing of the store and the transport: a length and a CRC-32 of four bytes each, then a value in postcard.
+//! The framing of the store and the transport: a length and a CRC-32 of four bytes each, then a value in
+//! postcard.
 //!
 //! The library's types lie in those values as their [`ByteForm`], which later releases can read.
 

@@ -1,4 +1,5 @@
-//! A key-value server that drives the sans-I/O engine itself, with threads, sockets and files. `README.md` shows how to run it.
+//! A key-value server that drives the sans-I/O engine itself, with threads, sockets and files. `README.md`
+//! shows how to run it.
 
 mod clients;
 mod frame;

@@ -41,7 +41,8 @@ struct Content {
     entries: Entries<Kv>,
 }
 
-/// A frame of the log: the hard state and the purged entry, and the entries that replace all from the index `from` on.
+/// A frame of the log: the hard state and the purged entry, and the entries that replace all from the index
+/// `from` on.
 #[derive(Serialize, Deserialize)]
 struct Record {
     hard_state: Vec<u8>,

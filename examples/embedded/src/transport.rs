@@ -1,6 +1,7 @@
 //! The transport: [frames](crate::frame) over TCP. It may lose and reorder messages, as the engine allows.
 //!
-//! Each peer has a thread and a connection for messages. Each snapshot has its own, so that it delays no heartbeat.
+//! Each peer has a thread and a connection for messages. Each snapshot has its own, so that it delays no
+//! heartbeat.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Write};

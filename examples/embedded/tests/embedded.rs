@@ -184,7 +184,8 @@ fn concurrent_writes_on_a_follower_all_succeed() {
         if before != terms() || overtaken_before == overtaken(leader) {
             return Err(responses);
         }
-        // Each response names the previous value. They form one chain if each write was applied once, and got its own response.
+        // Each response names the previous value. They form one chain if each write was applied once, and got
+        // its own response.
         let next: BTreeMap<_, _> = responses.iter().map(String::as_str).zip(0..).collect();
         let after = |value: &u32| next.get(&*format!("ok {value}")).copied();
         let chain: Vec<_> = std::iter::successors(next.get("ok").copied(), after).take(101).collect();

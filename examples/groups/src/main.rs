@@ -1,5 +1,5 @@
-//! Multi-Raft: a thousand durable counters, each a Raft group, on three hosts connected by gRPC. Each `cargo run -p
-//! groups` increments them all, and reads them back.
+//! Multi-Raft: a thousand durable counters, each a Raft group, on three hosts connected by gRPC. Each
+//! `cargo run -p groups` increments them all, and reads them back.
 
 mod migrate; // Only for clusters that already run this example. In a copy, delete the module and its one call.
 

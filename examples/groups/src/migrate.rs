@@ -1,5 +1,6 @@
-//! Converts the data of earlier versions of this example: a `HostLog` in `log/`, and a snapshot file for each counter. A new
-//! application does not need this file; it shows how to move from your own `Groups` to `RedbGroups`.
+//! Converts the data of earlier versions of this example: a `HostLog` in `log/`, and a snapshot file for each
+//! counter. A new application does not need this file; it shows how to move from your own `Groups` to
+//! `RedbGroups`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,8 +23,8 @@ struct OldState {
     applied: AppliedState<Counter>,
 }
 
-/// Copies an old `dir` to `dir.new`, and then swaps the two. The old data remains in `dir.old`. After a crash it starts over, or
-/// completes the swap.
+/// Copies an old `dir` to `dir.new`, and then swaps the two. The old data remains in `dir.old`. After a crash
+/// it starts over, or completes the swap.
 pub(crate) async fn convert_old_layout(dir: &Path, host: u64) -> anyhow::Result<()> {
     let (old, new) = (dir.with_extension("old"), dir.with_extension("new"));
     if is_old(dir)? {

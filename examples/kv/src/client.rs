@@ -40,7 +40,8 @@ pub struct Checksum {
     pub keys: u64,
 }
 
-/// A client of one cluster. Clones share connections and the leader hint, and calls run concurrently. It dereferences to [`Admin`].
+/// A client of one cluster. Clones share connections and the leader hint, and calls run concurrently. It
+/// dereferences to [`Admin`].
 #[derive(Clone, Debug)]
 pub struct Client(Admin);
 

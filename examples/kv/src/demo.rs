@@ -1,8 +1,8 @@
 //! `kv demo`: shows that a cluster of real processes loses no acknowledged write when its leader is killed.
 //!
-//! The demo starts three nodes and imports a file while clients read and write. Under that load it kills the leader
-//! repeatedly, adds a node, removes another and transfers leadership. It then restarts all nodes, and reads every
-//! acknowledged write back through each of them.
+//! The demo starts three nodes and imports a file while clients read and write. Under that load it kills the
+//! leader repeatedly, adds a node, removes another and transfers leadership. It then restarts all nodes, and
+//! reads every acknowledged write back through each of them.
 
 mod changes;
 mod check;

@@ -16,7 +16,8 @@ pub(crate) struct MigrateArgs {
     /// The data directory of a stopped node
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// A UUID or 32 hexadecimal digits: generate it once, and use it for every member. Optional for a one-node cluster
+    /// A UUID or 32 hexadecimal digits: generate it once, and use it for every member. Optional for a
+    /// one-node cluster
     #[arg(long, value_name = "ID", value_parser = parse_id)]
     cluster_id: Option<ClusterId>,
     /// Restore the old files, provided the node's term, vote and log have not changed since the migration

@@ -37,8 +37,8 @@ pub struct KvService {
 }
 
 impl KvService {
-    /// Serves the node of `admin`. `reader` reads its state, `changes` records its changes for watches, and `scan_time_max` limits a
-    /// scan.
+    /// Serves the node of `admin`. `reader` reads its state, `changes` records its changes for watches, and
+    /// `scan_time_max` limits a scan.
     pub(crate) fn new(
         admin: Arc<AdminService<Kv>>,
         (reader, changes): (KvReader, Arc<Changes>),

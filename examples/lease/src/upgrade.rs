@@ -1,9 +1,9 @@
 //! Replays the logs of the earlier releases of this example with the results that they had.
 //!
-//! In those releases, only `Expire` frees an expired lease: until then, `apply` denies it to another holder. A log with such a denial
-//! must not replay as a grant. So `Compatible` keeps that rule until the leader has acquired the lease
-//! [`SWITCH`], which never expires. Those logs have an `Expire` for each request, which an index by expiry
-//! keeps cheap.
+//! In those releases, only `Expire` frees an expired lease: until then, `apply` denies it to another holder.
+//! A log with such a denial must not replay as a grant. So `Compatible` keeps that rule until the leader has
+//! acquired the lease [`SWITCH`], which never expires. Those logs have an `Expire` for each request, which an
+//! index by expiry keeps cheap.
 //!
 //! A copy of the example has no such logs, and needs no such file.
 

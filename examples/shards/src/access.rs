@@ -1,4 +1,5 @@
-//! Which requests a client's certificate allows: those that use the data, or only read the deployment's condition.
+//! Which requests a client's certificate allows: those that use the data, or only read the deployment's
+//! condition.
 
 use crate::command::Command;
 use crate::control::Query;

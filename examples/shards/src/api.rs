@@ -1,4 +1,5 @@
-//! The typed protobuf API. A host runs each call through its own client, so callers need no routing, retries or lock resolution.
+//! The typed protobuf API. A host runs each call through its own client, so callers need no routing, retries
+//! or lock resolution.
 
 use std::time::Duration;
 

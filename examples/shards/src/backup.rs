@@ -1,4 +1,5 @@
-//! `shards backup`, `verify-backup` and `restore`. A backup holds the pairs of one snapshot, and nothing about regions or hosts.
+//! `shards backup`, `verify-backup` and `restore`. A backup holds the pairs of one snapshot, and nothing
+//! about regions or hosts.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +27,8 @@ const PAGES_IN_FLIGHT: usize = 4;
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     store: StoreArgs,
-    /// The file to write. Once complete and verified, it replaces an earlier backup of the same deployment, but no other file
+    /// The file to write. Once complete and verified, it replaces an earlier backup of the same deployment,
+    /// but no other file
     file: PathBuf,
 }
 

@@ -75,7 +75,8 @@ enum Command {
         #[arg(long, default_value_t = usize::MAX)]
         limit: usize,
     },
-    /// Write several keys atomically, across regions: `shards txn a=1 b=2 c=` (an empty value deletes the key)
+    /// Write several keys atomically, across regions: `shards txn a=1 b=2 c=` (an empty value deletes the
+    /// key)
     Txn {
         #[command(flatten)]
         store: StoreArgs,
@@ -106,7 +107,8 @@ enum Command {
         store: StoreArgs,
         region: GroupId,
     },
-    /// Request a split, so that a new region starts at KEY. It does not wait, and a restart can drop it: check `regions`
+    /// Request a split, so that a new region starts at KEY. It does not wait, and a restart can drop it:
+    /// check `regions`
     Split {
         #[command(flatten)]
         store: StoreArgs,
@@ -145,7 +147,8 @@ enum Command {
         #[arg(long, conflicts_with = "undo")]
         wait: bool,
     },
-    /// Check that every region keeps a quorum if a host is stopped or wiped now. Exits with 0 if so, 1 if not, and 3 if that is unknown
+    /// Check that every region keeps a quorum if a host is stopped or wiped now. Exits with 0 if so, 1 if
+    /// not, and 3 if that is unknown
     Removable(removable::RemovableArgs),
     /// Create a new deployment from the surviving data directories, after a quorum is permanently lost
     Recover(RecoverArgs),
@@ -172,8 +175,9 @@ pub struct StoreArgs {
         value_parser = |list: &str| parse_list(list, parse_port)
     )]
     hosts: Vec<Vec<String>>,
-    /// Start no retry of a request after this many seconds, from 0.001 to 86400. A write that got no response is resent
-    /// for at most 50 s. Default: 10, and 60 for import, export, backup and restore once the store has responded
+    /// Start no retry of a request after this many seconds, from 0.001 to 86400. A write that got no response
+    /// is resent for at most 50 s. Default: 10, and 60 for import, export, backup and restore once the store
+    /// has responded
     #[arg(long, env = "SHARDS_TIMEOUT", value_name = "SECONDS", value_parser = parse_seconds)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -200,8 +204,8 @@ impl StoreArgs {
         Ok(self.timeout.into_iter().fold(client, Client::with_timeout))
     }
 
-    /// A client for bulk transfers. Its longer default timeout applies only once the directory has responded, so that a wrong address
-    /// fails as early as in other commands.
+    /// A client for bulk transfers. Its longer default timeout applies only once the directory has responded,
+    /// so that a wrong address fails as early as in other commands.
     pub(crate) fn bulk_client(&self) -> Result<impl Future<Output = Result<GrpcClient, Error>> + use<>> {
         let (client, is_default) = (self.client()?, self.timeout.is_none());
         Ok(async move {

@@ -62,7 +62,8 @@ pub struct Client<R, T> {
 struct Inner<R, T> {
     runtime: R,
     transport: Link<T>,
-    /// Hosts that have a replica of the directory or can redirect to one. The last one that responded comes first.
+    /// Hosts that have a replica of the directory or can redirect to one. The last one that responded comes
+    /// first.
     directory: Mutex<Vec<String>>,
     routes: Mutex<Routes>,
     random: Mutex<fastrand::Rng>,
@@ -93,7 +94,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// Sets how long a request is retried; the default is 10 s. A write that got no response is resent for at most 50 s.
+    /// Sets how long a request is retried; the default is 10 s. A write that got no response is resent for at
+    /// most 50 s.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -152,24 +154,24 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         }
     }
 
-    /// Changes the route to `key` if it is still the one that a request `used`. Otherwise the response to a concurrent request has changed it
-    /// already, and a second change would discard the new route.
+    /// Changes the route to `key` if it is still the one that a request `used`. Otherwise the response to a
+    /// concurrent request has changed it already, and a second change would discard the new route.
     fn update_route<V>(&self, key: &[u8], used: &Route, change: impl FnOnce(&mut Routes) -> V) -> Option<V> {
         let mut routes = lock(&self.inner.routes);
         (routes.find(key).as_ref() == Some(used)).then(|| change(&mut routes))
     }
 
-    /// Corrects a route after its region rejected a key and described itself as `now`. Returns whether that revealed
-    /// the route to `key`.
+    /// Corrects a route after its region rejected a key and described itself as `now`. Returns whether that
+    /// revealed the route to `key`.
     fn correct(&self, key: &[u8], used: &Route, now: &Region) -> bool {
         // The other keys of a batch may have been grouped by an older route.
         let is_current = now.contains(key) && now.end == used.region.end;
         !is_current && self.update_route(key, used, |routes| routes.correct(key, now)) == Some(true)
     }
 
-    /// Sends a request to the region of `key`, retrying until it responds, and resolves the locks that block it.
-    /// `request` gets the region id and must be idempotent. The inner error is a final rejection, or `OtherRegion` for
-    /// a request with many keys.
+    /// Sends a request to the region of `key`, retrying until it responds, and resolves the locks that block
+    /// it. `request` gets the region id and must be idempotent. The inner error is a final rejection, or
+    /// `OtherRegion` for a request with many keys.
     async fn ask<V>(
         &self,
         (key, has_many_keys): (&[u8], bool),

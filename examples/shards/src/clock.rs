@@ -1,11 +1,12 @@
 //! `Clock`: chooses the commit timestamps of one-phase writes.
 //!
-//! Snapshot reads must be repeatable: a second read of a key at timestamp 70 must return the same value. The region's
-//! leader therefore tracks the greatest read timestamp, and commits each write after it. A read in turn waits for the
-//! in-flight writes to its keys that may commit at or before its timestamp.
+//! Snapshot reads must be repeatable: a second read of a key at timestamp 70 must return the same value. The
+//! region's leader therefore tracks the greatest read timestamp, and commits each write after it. A read in
+//! turn waits for the in-flight writes to its keys that may commit at or before its timestamp.
 //!
-//! A new leader does not know the earlier read timestamps, so it gets an upper bound from the timestamp oracle. The
-//! first leader of a split-off region can usually skip that, because its host led the parent region.
+//! A new leader does not know the earlier read timestamps, so it gets an upper bound from the timestamp
+//! oracle. The first leader of a split-off region can usually skip that, because its host led the parent
+//! region.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,8 +27,8 @@ pub(crate) struct Clock {
 struct State {
     /// The term in which this host is known to lead.
     term: Option<Term>,
-    /// The term in which this host is the first leader of a split-off region, and the parent's greatest timestamp at
-    /// the split.
+    /// The term in which this host is the first leader of a split-off region, and the parent's greatest
+    /// timestamp at the split.
     inherited: Option<(Term, Timestamp)>,
     /// An upper bound on the timestamps of all reads and writes.
     latest: Timestamp,
@@ -51,8 +52,8 @@ impl Clock {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a write that commits later than `after`. `None` if this host is not known to lead, or needs a new
-    /// timestamp from the oracle.
+    /// Registers a write that commits later than `after`. `None` if this host is not known to lead, or needs
+    /// a new timestamp from the oracle.
     pub(crate) fn write(
         self: &Arc<Self>,
         after: Timestamp,
@@ -80,10 +81,11 @@ impl Clock {
         state.latest = state.latest.max(now);
     }
 
-    /// Inherits the timestamp of the parent region `old`, which an entry of `term` has split. If this host led `old` in
-    /// that term, that timestamp bounds all past and future reads of these keys in `old`: a later leader of `old`
-    /// serves no request before it has applied the split. Keys that `old` gained by a merge may have been read later in
-    /// their former region; [`Replica::since`](crate::store::Replica) covers those.
+    /// Inherits the timestamp of the parent region `old`, which an entry of `term` has split. If this host
+    /// led `old` in that term, that timestamp bounds all past and future reads of these keys in `old`: a
+    /// later leader of `old` serves no request before it has applied the split. Keys that `old` gained by a
+    /// merge may have been read later in their former region; [`Replica::since`](crate::store::Replica)
+    /// covers those.
     pub(crate) fn inherit(&self, old: &Self, term: Term) {
         let latest = {
             let old = old.lock();
@@ -92,8 +94,8 @@ impl Clock {
         self.lock().inherited = latest.map(|latest| (term + 1, latest));
     }
 
-    /// The inherited bound on reads before `term`, if there is one. Returns it only once, because a second call means
-    /// that the leader needs a later timestamp.
+    /// The inherited bound on reads before `term`, if there is one. Returns it only once, because a second
+    /// call means that the leader needs a later timestamp.
     pub(crate) fn inherited(&self, term: Term) -> Option<Timestamp> {
         self.lock().inherited.take().filter(|(first_term, _)| *first_term == term).map(|(_, latest)| latest)
     }
@@ -117,8 +119,8 @@ impl Clock {
         }
     }
 
-    /// Registers a read at `at`. Returns when no in-flight write to the wanted keys can commit at or before that
-    /// timestamp.
+    /// Registers a read at `at`. Returns when no in-flight write to the wanted keys can commit at or before
+    /// that timestamp.
     pub(crate) async fn read(&self, at: Timestamp, from: &[u8], is_wanted: impl Fn(&[u8]) -> bool) {
         loop {
             let waiting = {
@@ -159,8 +161,8 @@ mod tests {
     use super::*;
     use crate::directory::{Answer, Command, Directory};
 
-    /// A scan that starts in the same millisecond as an acknowledged write must see it, however many timestamps the
-    /// region has used.
+    /// A scan that starts in the same millisecond as an acknowledged write must see it, however many
+    /// timestamps the region has used.
     #[test]
     fn oracle_timestamp_exceeds_earlier_commits_while_log_time_is_constant() {
         let mut directory = Directory::default();

@@ -12,21 +12,24 @@ use crate::store::Contents;
 use crate::transaction::{Outcome, Refusal, Write};
 use crate::versions::Timestamp;
 
-/// A command in a region's log. Keys outside the region are rejected at apply time, so a stale route is harmless.
+/// A command in a region's log. Keys outside the region are rejected at apply time, so a stale route is
+/// harmless.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Writes keys atomically, in one phase. The response is [`Written`](Answer::Written).
     Write {
         /// Identifies the write for deduplication: a transaction's start timestamp, or a random number.
         writer: u64,
-        /// The write commits after this timestamp: the transaction's start, or the greatest one that the client has
-        /// observed. Deduplication searches only the later versions.
+        /// The write commits after this timestamp: the transaction's start, or the greatest one that the
+        /// client has observed. Deduplication searches only the later versions.
         after: Timestamp,
-        /// Whether it is a transaction, which is rejected if one of its keys has a version later than `after`.
+        /// Whether it is a transaction, which is rejected if one of its keys has a version later than
+        /// `after`.
         is_transaction: bool,
         /// The minimum commit timestamp. It is greater than that of every read that the leader has served.
         commit: Timestamp,
-        /// The term of the leader that chose `commit`. The command is rejected if it is logged in another term.
+        /// The term of the leader that chose `commit`. The command is rejected if it is logged in another
+        /// term.
         term: u64,
         /// The keys and their new values.
         writes: Vec<Write>,
@@ -61,8 +64,8 @@ pub enum Command {
         #[serde(deserialize_with = "byte_strings")]
         keys: Vec<Key>,
     },
-    /// Checks a transaction's status at its primary key. Rolls it back unless it is committed or has an unexpired
-    /// primary lock.
+    /// Checks a transaction's status at its primary key. Rolls it back unless it is committed or has an
+    /// unexpired primary lock.
     #[doc(alias("check transaction status"))]
     LookAt {
         /// The transaction's start timestamp.

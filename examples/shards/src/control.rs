@@ -1,6 +1,7 @@
 //! Control messages: the identity, addresses and health of hosts.
 //!
-//! A deployment's id is the Raft cluster id of its directory group. Each host stores it once and never changes it.
+//! A deployment's id is the Raft cluster id of its directory group. Each host stores it once and never
+//! changes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -172,7 +173,8 @@ pub struct Overview {
     pub map: Map,
     /// By host id.
     pub hosts: BTreeMap<u64, HostHealth>,
-    /// The replicas that are unhealthy by their own hosts' evidence, which exists also for a region without a leader.
+    /// The replicas that are unhealthy by their own hosts' evidence, which exists also for a region without a
+    /// leader.
     #[serde(skip)]
     pub(crate) faulty: BTreeSet<(GroupId, u64)>,
     #[serde(skip)]
@@ -186,7 +188,8 @@ impl Overview {
         Self { deployment: None, map, hosts, faulty, faults }
     }
 
-    /// The fault that a replica's host or its leader has found. Unlike [`is_unhealthy`](Self::is_unhealthy), it also covers slow replicas.
+    /// The fault that a replica's host or its leader has found. Unlike [`is_unhealthy`](Self::is_unhealthy),
+    /// it also covers slow replicas.
     pub fn fault(&self, region: GroupId, replica: u64) -> Option<HealthFault> {
         self.faults.get(region, replica)
     }

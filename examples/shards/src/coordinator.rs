@@ -1,6 +1,8 @@
-//! `Coordinator`: the directory's leader. It receives reports, serves region lookups and issues the scheduler's orders.
+//! `Coordinator`: the directory's leader. It receives reports, serves region lookups and issues the
+//! scheduler's orders.
 //!
-//! Leaders, region sizes and host liveness are kept only in memory. A new leader asks every host for a full report.
+//! Leaders, region sizes and host liveness are kept only in memory. A new leader asks every host for a full
+//! report.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,8 +50,8 @@ struct State {
     down_after: Duration,
     /// The latest heartbeat of each host.
     heartbeats: BTreeMap<u64, (Instant, Heartbeat)>,
-    /// The arrival time and the timestamp of each host's latest report. A host is listed only after a full report;
-    /// before that, the scheduler would underestimate its load.
+    /// The arrival time and the timestamp of each host's latest report. A host is listed only after a full
+    /// report; before that, the scheduler would underestimate its load.
     last_reports: BTreeMap<u64, (Instant, Timestamp)>,
     hosts: BTreeMap<u64, hosts::Reported>,
     regions: BTreeMap<GroupId, Condition>,
@@ -90,8 +92,8 @@ impl fmt::Display for PendingOrder {
 }
 
 impl State {
-    /// Updates since when a region has been small and idle with the same range, and since when its replicas have been
-    /// stuck.
+    /// Updates since when a region has been small and idle with the same range, and since when its replicas
+    /// have been stuck.
     fn update_ages(&mut self, now: Instant, region: &Region, condition: &Condition) {
         self.stuck_since.retain(|(other, id), _| *other != region.id || condition.silent.contains(id));
         for id in &condition.silent {
@@ -118,8 +120,8 @@ impl Coordinator {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes both locks in the required order. The opposite order can deadlock while the apply of an entry waits to
-    /// write the directory.
+    /// Takes both locks in the required order. The opposite order can deadlock while the apply of an entry
+    /// waits to write the directory.
     fn state_and_directory(&self) -> (MutexGuard<'_, State>, RwLockReadGuard<'_, Directory>) {
         (self.state(), self.directory())
     }
@@ -149,8 +151,8 @@ impl Coordinator {
     ) -> Result<Reply, Failure> {
         self.check_leader(raft, now)?;
         match request {
-            // Only the leader serves lookups: a lagging follower would give a client the same stale route on every
-            // retry.
+            // Only the leader serves lookups: a lagging follower would give a client the same stale route on
+            // every retry.
             Request::Locate(key) => self.locate(&key),
             Request::Map => Ok(Reply::Map(Box::new(self.map(now)))),
             Request::Why(region) => {
@@ -172,8 +174,8 @@ impl Coordinator {
         Ok(Reply::Located(placed.region.clone(), addresses(&state, &directory, placed)))
     }
 
-    /// The cluster as it will be once all pending orders complete. Otherwise the scheduler would move all regions off
-    /// an overloaded host at once.
+    /// The cluster as it will be once all pending orders complete. Otherwise the scheduler would move all
+    /// regions off an overloaded host at once.
     fn scheduler_input(&self, state: &State, now: Instant) -> Known {
         let since = |at: Option<Instant>| at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         let mut directory = self.directory().clone();
@@ -274,11 +276,11 @@ impl Coordinator {
         })
     }
 
-    /// The proposed GC safe point. It precedes every readable snapshot and the start of every transaction that still
-    /// holds a lock, because resolving a lock needs the versions of its primary key.
+    /// The proposed GC safe point. It precedes every readable snapshot and the start of every transaction
+    /// that still holds a lock, because resolving a lock needs the versions of its primary key.
     ///
-    /// A host's list of old locks is valid only as of the timestamp in its report, so GC does not advance while a host
-    /// with leaders is silent.
+    /// A host's list of old locks is valid only as of the timestamp in its report, so GC does not advance
+    /// while a host with leaders is silent.
     fn collect_before(&self, state: &State) -> Timestamp {
         let regions = self.directory().regions.keys().copied().collect::<Vec<_>>();
         let kept_for = from_millis(self.goals.kept_for.as_millis() as u64);
@@ -343,8 +345,8 @@ impl Coordinator {
         Ok(orders)
     }
 
-    /// Drops orders that have completed, timed out or lost their target. Any change of a region's placement or leader
-    /// counts as completion, so an operator's request may need another order.
+    /// Drops orders that have completed, timed out or lost their target. Any change of a region's placement
+    /// or leader counts as completion, so an operator's request may need another order.
     fn expire_orders(&self, now: Instant) {
         let (mut state, directory) = self.state_and_directory();
         let mut orders = std::mem::take(&mut state.orders);

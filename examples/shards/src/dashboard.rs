@@ -1,5 +1,5 @@
-//! The web dashboard, and the JSON that it polls once a second. The host queries the directory only while a browser
-//! polls.
+//! The web dashboard, and the JSON that it polls once a second. The host queries the directory only while a
+//! browser polls.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::client::Client;
 use crate::grpc::Grpc;
 use crate::status::Status;
 
-/// How long the page retries the directory. Well below the timeout of its HTTP connection, so that the browser gets the cause.
+/// How long the page retries the directory. Well below the timeout of its HTTP connection, so that the
+/// browser gets the cause.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Also bounds attempts in flight, and the wait for other viewers' requests.

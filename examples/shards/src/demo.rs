@@ -1,5 +1,5 @@
-//! `shards demo`: runs hosts as local processes through an import, splits, moves and host failures, while clients
-//! transfer money between accounts.
+//! `shards demo`: runs hosts as local processes through an import, splits, moves and host failures, while
+//! clients transfer money between accounts.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

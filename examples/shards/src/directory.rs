@@ -1,8 +1,8 @@
-//! `Directory`: the state of group 0, the placement driver. It holds region and host metadata, the id allocator and the
-//! timestamp oracle.
+//! `Directory`: the state of group 0, the placement driver. It holds region and host metadata, the id
+//! allocator and the timestamp oracle.
 //!
-//! The regions are the source of truth, and the directory may lag: each region's leader reports its changes. The
-//! [scheduler](crate::scheduler) then chooses the region's next step.
+//! The regions are the source of truth, and the directory may lag: each region's leader reports its changes.
+//! The [scheduler](crate::scheduler) then chooses the region's next step.
 
 use std::collections::BTreeMap;
 
@@ -127,8 +127,8 @@ impl Directory {
         }
     }
 
-    /// Records a region's report unless it is stale, and drops the older regions that it overlaps. Until all their
-    /// successors have reported, some keys have no region, which is better than a wrong route.
+    /// Records a region's report unless it is stale, and drops the older regions that it overlaps. Until all
+    /// their successors have reported, some keys have no region, which is better than a wrong route.
     fn report(&mut self, placed: &Placed) -> Answer {
         let known = self.regions.get(&placed.region.id);
         if let Some(known) = known.filter(|known| !placed.is_newer_than(known)) {
@@ -164,7 +164,8 @@ impl Directory {
         with_keys.map(|placed| (&placed.region.start, placed)).collect()
     }
 
-    /// The first key of each range that no listed region has. After a split, that is a half whose leader has not reported.
+    /// The first key of each range that no listed region has. After a split, that is a half whose leader has
+    /// not reported.
     pub(crate) fn gaps(&self) -> Vec<Key> {
         let (mut gaps, mut next) = (Vec::new(), Some(Key::new()));
         for (start, placed) in self.map() {
@@ -175,8 +176,9 @@ impl Directory {
         gaps
     }
 
-    /// Whether a replica is obsolete: it was removed, or its region was merged into the previous one. `region` is the
-    /// replica's own view, which may be stale, and `members_at` the log index of its latest membership.
+    /// Whether a replica is obsolete: it was removed, or its region was merged into the previous one.
+    /// `region` is the replica's own view, which may be stale, and `members_at` the log index of its latest
+    /// membership.
     #[doc(alias("is_obsolete"))]
     pub fn is_over(&self, replica: u64, region: &Region, members_at: Index) -> bool {
         let is_replaced = |now: &Placed| members_at < now.members_at && !now.replicas.contains_key(&replica);
@@ -185,7 +187,8 @@ impl Directory {
         was_member && self.regions.get(&region.id).is_some_and(is_replaced) || self.is_merged(region)
     }
 
-    /// A region keeps its start key for life. So it was merged if another region has that key at a later version.
+    /// A region keeps its start key for life. So it was merged if another region has that key at a later
+    /// version.
     fn is_merged(&self, region: &Region) -> bool {
         let has_its_keys = |other: &Placed| {
             let is_other = other.region.id != DIRECTORY && other.region.id != region.id;

@@ -28,7 +28,8 @@ pub async fn follow<R: AsyncRuntime, T: Transport>(
     loop {
         let mut overview = client.overview().await?;
         if !is_drained(&overview, host) {
-            // A new leader of the directory may not have applied the drain yet. It has once it issues a timestamp.
+            // A new leader of the directory may not have applied the drain yet. It has once it issues a
+            // timestamp.
             client.time().await?;
             overview = client.overview().await?;
         }

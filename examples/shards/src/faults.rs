@@ -33,8 +33,8 @@ impl Faults {
         hosts
     }
 
-    /// Whether a replica [is stuck](is_stuck). The scheduler replaces only such replicas: replacing a slow one would add load, and
-    /// may cost its region a working voter.
+    /// Whether a replica [is stuck](is_stuck). The scheduler replaces only such replicas: replacing a slow
+    /// one would add load, and may cost its region a working voter.
     pub(crate) fn is_stuck(&self, region: GroupId, replica: u64) -> bool {
         self.get(region, replica).is_some_and(is_stuck)
     }
@@ -55,7 +55,8 @@ pub(crate) fn is_stall(fault: HealthFault) -> bool {
     matches!(fault, HealthFault::DiskStalled | HealthFault::ApplyStalled)
 }
 
-/// Whether a fault concerns the log or the database, which all replicas of a host share. An idle replica shows it only at its next write.
+/// Whether a fault concerns the log or the database, which all replicas of a host share. An idle replica
+/// shows it only at its next write.
 pub(crate) fn affects_host(fault: HealthFault) -> bool {
     is_stall(fault) || matches!(fault, HealthFault::DiskSlow | HealthFault::ApplySlow)
 }

@@ -1,7 +1,8 @@
 //! Pins every byte that is logged, stored or sent.
 //!
-//! The files in `tests/golden` never change. To change an encoding or the effect of a command, raise [`FORMAT_NOW`], add the files of the
-//! new format (a failing test prints their content), and keep reading the old ones.
+//! The files in `tests/golden` never change. To change an encoding or the effect of a command, raise
+//! [`FORMAT_NOW`], add the files of the new format (a failing test prints their content), and keep reading
+//! the old ones.
 
 use std::fmt::{Debug, Write as _};
 

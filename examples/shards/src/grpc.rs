@@ -209,8 +209,9 @@ struct Service<L> {
     restricts_administration: bool,
 }
 
-/// The service of a host, for [`Services`](openconsensus_network_grpc::Services). If it `restricts_administration`, the
-/// requests of operators and hosts need the certificate of an admin or a host.
+/// The service of a host, for [`Services`](openconsensus_network_grpc::Services). If it
+/// `restricts_administration`, the requests of operators and hosts need the certificate of an admin or a
+/// host.
 pub(crate) fn service<L: Logs>(
     server: Server<TokioRuntime, L, Grpc>,
     restricts_administration: bool,

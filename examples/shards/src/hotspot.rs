@@ -1,5 +1,5 @@
-//! `LoadTracker`: measures each region's request rate and samples its keys, so that the scheduler can split and spread
-//! hot regions.
+//! `LoadTracker`: measures each region's request rate and samples its keys, so that the scheduler can split
+//! and spread hot regions.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -52,8 +52,8 @@ impl LoadTracker {
         }
     }
 
-    /// Updates the request rates, given the time since the last call. Returns whether any region has had recent
-    /// requests.
+    /// Updates the request rates, given the time since the last call. Returns whether any region has had
+    /// recent requests.
     pub(crate) fn update_rates(&self, since: Duration) -> bool {
         let mut regions = self.lock();
         let was_used = !regions.is_empty();

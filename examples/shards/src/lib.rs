@@ -1,10 +1,12 @@
 //! A Multi-Raft key-value store with distributed transactions.
 //!
 //! - A [region] is a key range, replicated by one Raft group.
-//! - The [directory] is the placement driver: region and host metadata, id allocation and the timestamp oracle.
+//! - The [directory] is the placement driver: region and host metadata, id allocation and the timestamp
+//!   oracle.
 //! - A [route] is a client's cached location of a region.
 //! - An [order] tells a region to split, merge, move a replica or transfer leadership.
-//! - A [transaction] writes keys of many regions atomically, with Percolator's two-phase commit over MVCC [versions].
+//! - A [transaction] writes keys of many regions atomically, with Percolator's two-phase commit over MVCC
+//!   [versions].
 
 #![forbid(unsafe_code)]
 

@@ -22,7 +22,8 @@ pub(crate) fn invalid(reason: impl Display) -> Failure {
     Failure::Invalid(Invalid::Other(reason.to_string()))
 }
 
-/// Checks the size of a write. `None` is a deletion, which also accepts the longer keys that earlier releases stored.
+/// Checks the size of a write. `None` is a deletion, which also accepts the longer keys that earlier releases
+/// stored.
 ///
 /// # Errors
 ///

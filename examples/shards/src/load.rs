@@ -114,8 +114,8 @@ async fn work(client: &GrpcClient, args: &BenchArgs) -> Result<Duration, Error> 
     Ok(started.elapsed())
 }
 
-/// Splits a region before `key`, and returns the latency of the first write to that key that is redirected to the new
-/// region.
+/// Splits a region before `key`, and returns the latency of the first write to that key that is redirected to
+/// the new region.
 async fn split(client: &GrpcClient, key: &[u8], value: Option<Vec<u8>>) -> Result<Duration, Error> {
     client.put(key, value.clone()).await?;
     let old = client.region(key);
@@ -167,8 +167,8 @@ impl Bank {
         Ok(Self { client, is_closed: Arc::default(), moved: Arc::default() })
     }
 
-    /// Runs transfers as client `name` until the bank is closed. Returns how many committed, and how many have an
-    /// unknown outcome.
+    /// Runs transfers as client `name` until the bank is closed. Returns how many committed, and how many
+    /// have an unknown outcome.
     pub async fn serve(self, name: u64) -> (u64, u64) {
         let counter = format!("counter{name}").into_bytes();
         let (mut committed, mut unknown) = (0, 0);
@@ -212,8 +212,8 @@ impl Bank {
         Ok(try_join_all(amounts).await?.into_iter().sum::<u64>() == ACCOUNTS * INITIAL_BALANCE)
     }
 
-    /// Whether client `name`'s counter matches the result of [`serve`](Self::serve): no transaction was lost or applied
-    /// twice.
+    /// Whether client `name`'s counter matches the result of [`serve`](Self::serve): no transaction was lost
+    /// or applied twice.
     ///
     /// # Errors
     ///

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Many threads fill the database's page cache. glibc keeps the evicted pages in an arena for each thread, which adds up to several caches.
+/// Many threads fill the database's page cache. glibc keeps the evicted pages in an arena for each thread,
+/// which adds up to several caches.
 #[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

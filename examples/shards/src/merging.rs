@@ -1,13 +1,13 @@
 //! Merges a region (right) into the previous one (left).
 //!
-//! The right region closes permanently: it serves no more reads or writes, and only GC may still change its data. Any
-//! host can therefore fetch that data, any number of times, and the two regions need not share hosts. One entry in the
-//! left region's log carries all of it. The entry applies only while the closed region is still the next one, so at
-//! most once.
+//! The right region closes permanently: it serves no more reads or writes, and only GC may still change its
+//! data. Any host can therefore fetch that data, any number of times, and the two regions need not share
+//! hosts. One entry in the left region's log carries all of it. The entry applies only while the closed
+//! region is still the next one, so at most once.
 //!
-//! Example: host 3 leads region 7, fetches the data of region 8, proposes the entry and crashes. The next leader of
-//! region 7 completes the merge. If both entries commit, the later one finds that the next region is 9, and has no
-//! effect.
+//! Example: host 3 leads region 7, fetches the data of region 8, proposes the entry and crashes. The next
+//! leader of region 7 completes the merge. If both entries commit, the later one finds that the next region
+//! is 9, and has no effect.
 
 use std::io;
 

@@ -116,7 +116,8 @@ impl<L: Logs> Monitor<L> {
     }
 }
 
-/// The samples of `/metrics`, for a host without TLS. The number of series does not grow with the number of regions.
+/// The samples of `/metrics`, for a host without TLS. The number of series does not grow with the number of
+/// regions.
 pub async fn scrape<R: AsyncRuntime, L: Logs, T: Transport>(server: &Server<R, L, T>) -> Scrape {
     collect(server, server.problems().is_empty()).await
 }
@@ -162,7 +163,8 @@ fn host_gauges<R: AsyncRuntime, L: Logs, T: Transport>(
     }
 }
 
-/// The problems that `shards status` shows. Unlike the library's series, they omit lagging learners and the replicas of dead hosts.
+/// The problems that `shards status` shows. Unlike the library's series, they omit lagging learners and the
+/// replicas of dead hosts.
 fn problem_gauges(status: &Status, scrape: &mut Scrape, own: u64) {
     for host in &status.hosts {
         for problem in &host.problems {

@@ -1,5 +1,5 @@
-//! `Order`: a scheduling step that the directory sends to a region's leader, like an operator in TiKV's PD. Orders are
-//! idempotent, because the directory repeats them.
+//! `Order`: a scheduling step that the directory sends to a region's leader, like an operator in TiKV's PD.
+//! Orders are idempotent, because the directory repeats them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,7 +53,8 @@ pub enum Order {
     },
 }
 
-/// The id of a replica that a split creates on `host`. Its number is odd, and that of every other replica is even.
+/// The id of a replica that a split creates on `host`. Its number is odd, and that of every other replica is
+/// even.
 fn split_replica(number: u64, host: u64) -> u64 {
     replica_id(2 * number + 1, host)
 }
@@ -68,8 +69,8 @@ pub(crate) fn comes_from_split(id: u64) -> bool {
     id / HOSTS_MAX % 2 == 1
 }
 
-/// Makes all `nodes` voters. That includes a learner that is still catching up as a replacement: this change supersedes
-/// the replacement, so nothing else would promote it.
+/// Makes all `nodes` voters. That includes a learner that is still catching up as a replacement: this change
+/// supersedes the replacement, so nothing else would promote it.
 ///
 /// A voter that shares its host with a newer replica is being rebuilt, and is left out.
 fn all_voters(nodes: BTreeMap<u64, String>) -> MembershipChange<Shard> {
@@ -129,7 +130,8 @@ impl Order {
     /// Rejects a membership change that the directory decided on a stale view.
     fn check_current(&self, members: &Membership<Shard>, are_reported: bool) -> Result<(), String> {
         match self {
-            // A replica that was surplus in the membership which the directory knew may be needed in this one.
+            // A replica that was surplus in the membership which the directory knew may be needed in this
+            // one.
             Self::Add(..) | Self::Remove(_) | Self::Replace(..) if !are_reported => {
                 Err("the membership has changed since the last report".into())
             }
@@ -147,7 +149,8 @@ impl Order {
         }
     }
 
-    /// Executes the order. `raft` leads the region, and the directory decided on its membership at index `members_at`.
+    /// Executes the order. `raft` leads the region, and the directory decided on its membership at index
+    /// `members_at`.
     ///
     /// # Errors
     ///
@@ -223,7 +226,8 @@ impl Order {
     }
 }
 
-/// Waits for the replacement unless `new` is stuck. A region executes one order at a time, and the next may be to remove `new`.
+/// Waits for the replacement unless `new` is stuck. A region executes one order at a time, and the next may
+/// be to remove `new`.
 async fn replace(
     raft: &Raft<Shard>,
     old: u64,

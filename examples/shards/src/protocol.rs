@@ -88,11 +88,11 @@ pub struct Report {
     pub are_all: bool,
     /// Regions that it no longer leads.
     pub lost: Vec<GroupId>,
-    /// Replicas that may have been removed: those without a leader, and those of closed regions. Each has its id, its
-    /// view of the region, and the index of its latest membership.
+    /// Replicas that may have been removed: those without a leader, and those of closed regions. Each has its
+    /// id, its view of the region, and the index of its latest membership.
     pub doubtful: Vec<(u64, Region, Index)>,
-    /// The timestamp as of which the host has reported all old locks. The host lowers it to hold back GC for its
-    /// readers.
+    /// The timestamp as of which the host has reported all old locks. The host lowers it to hold back GC for
+    /// its readers.
     pub time: Timestamp,
 }
 
@@ -109,8 +109,8 @@ pub enum Wish {
     Move(GroupId, u64, u64),
     /// Drains the host, or with `false` ends its drain.
     Leave(u64, bool),
-    /// Spreads data and load over the hosts as evenly as possible, including differences that the scheduler otherwise
-    /// tolerates.
+    /// Spreads data and load over the hosts as evenly as possible, including differences that the scheduler
+    /// otherwise tolerates.
     Balance,
 }
 
@@ -166,7 +166,8 @@ pub enum Reply {
 /// Why a request to a host failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// The host is not the leader. Carries the address to try next, if it knows one. The request had no effect.
+    /// The host is not the leader. Carries the address to try next, if it knows one. The request had no
+    /// effect.
     #[error("the leader was not reached{}", .0.as_ref().map_or_else(String::new, |address| format!("; try {address}")))]
     NotLeader(Option<String>),
     /// The host has no replica of the region. The request had no effect.
@@ -220,10 +221,12 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Delivers requests to hosts.
 pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
-    /// Sends a request to the host at `address`. Returns [`Failure::Unknown`] if it may have arrived and no response came within a few seconds.
+    /// Sends a request to the host at `address`. Returns [`Failure::Unknown`] if it may have arrived and no
+    /// response came within a few seconds.
     fn ask<'a>(&'a self, address: &'a str, request: Request) -> BoxFuture<'a, Result<Reply, Failure>>;
 
-    /// Like [`ask`](Self::ask), but a host of another deployment rejects the request. The default sends no id.
+    /// Like [`ask`](Self::ask), but a host of another deployment rejects the request. The default sends no
+    /// id.
     fn ask_in<'a>(
         &'a self,
         _deployment: Option<DeploymentId>,
@@ -233,7 +236,8 @@ pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
         Box::pin(async move { Ok(self.ask(address, request).await) })
     }
 
-    /// Like [`ask_in`](Self::ask_in), but waits for the response for `timeout`. The default keeps the transport's own timeout.
+    /// Like [`ask_in`](Self::ask_in), but waits for the response for `timeout`. The default keeps the
+    /// transport's own timeout.
     fn ask_within<'a>(
         &'a self,
         _timeout: Duration,
@@ -244,7 +248,8 @@ pub trait Transport: Clone + Send + Sync + fmt::Debug + 'static {
         self.ask_in(deployment, address, request)
     }
 
-    /// Sends a control request. The default fails with [`LinkError::Unsupported`], which suits only a client that reads and writes.
+    /// Sends a control request. The default fails with [`LinkError::Unsupported`], which suits only a client
+    /// that reads and writes.
     fn control<'a>(
         &'a self,
         _deployment: Option<DeploymentId>,

@@ -95,7 +95,8 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Creates a host with an empty directory group and one region that holds all pieces. The scheduler splits it later.
+/// Creates a host with an empty directory group and one region that holds all pieces. The scheduler splits it
+/// later.
 async fn build(
     dir: &Path,
     address: &str,

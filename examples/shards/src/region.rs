@@ -20,11 +20,11 @@ pub struct Region {
     /// The exclusive end of its range; empty for no end.
     #[serde(with = "serde_bytes")]
     pub end: Key,
-    /// The id of the next region, if there is one. Only a region's direct predecessor refers to it. After they merge no
-    /// region does, and the id is never reused.
+    /// The id of the next region, if there is one. Only a region's direct predecessor refers to it. After
+    /// they merge no region does, and the id is never reused.
     pub next: Option<GroupId>,
-    /// The region epoch, which increases whenever the boundaries change. Of two overlapping regions, the one with the
-    /// greater version is newer. It is 0 for an uninitialized replica.
+    /// The region epoch, which increases whenever the boundaries change. Of two overlapping regions, the one
+    /// with the greater version is newer. It is 0 for an uninitialized replica.
     pub version: u64,
     /// Whether it is permanently closed, to be merged into the previous region.
     pub is_closed: bool,
@@ -64,7 +64,8 @@ impl Region {
         (self.contains(key) && self.start != key).then_some((left, right))
     }
 
-    /// The region after closing it for a merge. `None` for the first region, which has no predecessor to merge into.
+    /// The region after closing it for a merge. `None` for the first region, which has no predecessor to
+    /// merge into.
     pub fn closed(&self) -> Option<Self> {
         let is_first = self.start.is_empty();
         (!is_first).then(|| Self { version: self.version + 1, is_closed: true, ..self.clone() })
@@ -129,7 +130,8 @@ mod tests {
         assert!(region("b", "f").split(b"b", 9).is_none(), "the left range would be empty");
         assert!(region("b", "f").split(b"f", 9).is_none());
     }
-    /// A delayed merge command must not bring back old data after the merged region was split at the same key again.
+    /// A delayed merge command must not bring back old data after the merged region was split at the same key
+    /// again.
     #[test]
     fn only_closed_successor_merges_and_only_once() {
         let whole = region("b", "f");

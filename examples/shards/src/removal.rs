@@ -1,7 +1,7 @@
 //! Decides whether a host can be taken away now: stopped, wiped or destroyed.
 //!
-//! The directory's view may be stale, so it proves nothing. Each region's leader commits an entry instead, and reports the voters that have
-//! stored it. The confirmed regions must cover all keys.
+//! The directory's view may be stale, so it proves nothing. Each region's leader commits an entry instead,
+//! and reports the voters that have stored it. The confirmed regions must cover all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -53,7 +53,8 @@ pub(crate) struct Survey {
 }
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// The reasons not to take `host` away now. None means that every region has just proved a quorum of working voters without it.
+    /// The reasons not to take `host` away now. None means that every region has just proved a quorum of
+    /// working voters without it.
     ///
     /// This writes one entry to each region, and reserves nothing: take away one host at a time.
     ///
@@ -154,7 +155,8 @@ fn check_quorum(host: u64, overview: &Overview, confirmed: &Confirmation) -> Opt
     };
     let remaining: Vec<u64> = voters.iter().filter(remains).map(|id| id % HOSTS_MAX).collect();
     let votes = voters.iter().any(|id| id % HOSTS_MAX == host);
-    // Before the operator acts, the scheduler can promote a learner on the host, or add one unless the host is drained.
+    // Before the operator acts, the scheduler can promote a learner on the host, or add one unless the host
+    // is drained.
     let may_join = !votes
         && (replicas.keys().any(|id| id % HOSTS_MAX == host)
             || overview.map.directory.hosts.get(&host).is_some_and(|info| !info.leaves));
@@ -180,7 +182,8 @@ mod tests {
     use crate::protocol::Map;
     use crate::region::Region;
 
-    /// Hosts 1 to 4, of which 1 to 3 have working voters of the directory and of regions 1 and 2. A replica's id is that of its host.
+    /// Hosts 1 to 4, of which 1 to 3 have working voters of the directory and of regions 1 and 2. A replica's
+    /// id is that of its host.
     fn healthy() -> (Overview, Survey) {
         let (mut directory, mut survey) = (Directory::default(), Survey::default());
         for host in 1..=4 {

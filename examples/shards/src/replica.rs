@@ -42,7 +42,8 @@ pub struct Born {
 /// The result of applying a region's command.
 pub type Response = Result<Answer, Refused>;
 
-/// A region's state machine. The data is in the host's database; this holds only the applied state and the GC position.
+/// A region's state machine. The data is in the host's database; this holds only the applied state and the GC
+/// position.
 pub struct RegionMachine {
     group: GroupId,
     store: Store,
@@ -107,7 +108,8 @@ impl RegionMachine {
         let (responses, split_offs, swept) = self.store.apply(work).await?;
         self.swept = swept;
         for replica in split_offs {
-            // The receiver is gone if the host is stopping. The next start loads the replica from the database.
+            // The receiver is gone if the host is stopping. The next start loads the replica from the
+            // database.
             let _ = self.split_offs.unbounded_send(replica);
         }
         Ok(responses)

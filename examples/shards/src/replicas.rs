@@ -130,7 +130,8 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
 
     async fn load(&self) -> io::Result<Vec<(GroupId, u64)>> {
         let replicas = self.store.read()?.replicas()?;
-        // A log that is lost must not be taken for one that never began: the replica would vote again where it has voted.
+        // A log that is lost must not be taken for one that never began: the replica would vote again where
+        // it has voted.
         let is_lost = |(group, replica): &(&GroupId, &Replica)| !replica.is_new && !self.logs.has(**group);
         if let Some((group, replica)) = replicas.iter().find(is_lost) {
             let what = format!(
@@ -167,8 +168,8 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
         }
         let is_split_off = found.as_ref().is_some_and(|replica| replica.is_new && comes_from_split(id));
         if is_split_off {
-            // The split must be durable before the replica acknowledges anything. After a crash, its parent may install a snapshot or be
-            // removed instead of applying the split again.
+            // The split must be durable before the replica acknowledges anything. After a crash, its parent
+            // may install a snapshot or be removed instead of applying the split again.
             self.store.write(true, |_| Ok(())).await?;
         }
         let mut log = self.logs.open(group).await?;
@@ -195,7 +196,8 @@ impl<L: Logs> Groups<Shard> for Replicas<L> {
         self.logs.remove(group).await
     }
 
-    /// A replica that comes from a split is made by applying it, with its data. An empty one would be taken for another store.
+    /// A replica that comes from a split is made by applying it, with its data. An empty one would be taken
+    /// for another store.
     fn was_removed(&self, group: GroupId, id: u64) -> bool {
         matches!(self.store.read().and_then(|view| view.was_removed(group, id)), Ok(true))
     }

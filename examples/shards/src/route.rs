@@ -36,9 +36,9 @@ impl Routes {
         self.0.retain(|_, route| !route.region.contains(key));
     }
 
-    /// Updates the cache after a region rejected `key` and described itself as `now`. After a split the next region has
-    /// the key and is on the same hosts, which saves a request to the directory. Returns whether `key` has a route
-    /// again.
+    /// Updates the cache after a region rejected `key` and described itself as `now`. After a split the next
+    /// region has the key and is on the same hosts, which saves a request to the directory. Returns whether
+    /// `key` has a route again.
     pub fn correct(&mut self, key: &[u8], now: &Region) -> bool {
         let old = self.find(key);
         self.forget(key);
@@ -48,15 +48,16 @@ impl Routes {
         }
         self.learn(Route { region: now.clone(), hosts: hosts.clone() });
         if let Some(id) = now.next.filter(|_| old.is_before_end(&now.end)) {
-            // The end of the next region is a guess. If that region has split too, its rejection corrects the route.
+            // The end of the next region is a guess. If that region has split too, its rejection corrects the
+            // route.
             let next = Region { id, start: now.end.clone(), next: None, version: now.version, ..old };
             self.learn(Route { region: next, hosts });
         }
         self.find(key).is_some()
     }
 
-    /// Records that the first host of the route to `key` is not the leader. Puts `leader` first, or else drops that
-    /// host. Evicts a route that has no hosts left, because the region may have moved.
+    /// Records that the first host of the route to `key` is not the leader. Puts `leader` first, or else
+    /// drops that host. Evicts a route that has no hosts left, because the region may have moved.
     pub fn turn(&mut self, key: &[u8], leader: Option<String>) {
         let Some(route) = self.0.values_mut().find(|route| route.region.contains(key)) else { return };
         match leader {
@@ -119,7 +120,8 @@ mod tests {
         assert_eq!(routes.find(b"x"), None);
     }
 
-    /// A route from when the region had one replica must not pin the client to that host after it is partitioned.
+    /// A route from when the region had one replica must not pin the client to that host after it is
+    /// partitioned.
     #[test]
     fn route_is_evicted_when_none_of_its_hosts_leads() {
         let mut routes = Routes::default();

@@ -1,8 +1,8 @@
-//! The scheduler: chooses each region's next step, to keep all regions fully replicated on live hosts and to balance
-//! data and load.
+//! The scheduler: chooses each region's next step, to keep all regions fully replicated on live hosts and to
+//! balance data and load.
 //!
-//! It is a pure function of the directory's view. [`decide`] always gives a reason, even if it plans nothing; `shards
-//! why` prints it.
+//! It is a pure function of the directory's view. [`decide`] always gives a reason, even if it plans nothing;
+//! `shards why` prints it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,8 @@ use repair::repair;
 /// A host that has been silent for this long receives no replicas and no leaderships.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long a host may be silent before it is down. A long election timeout means that the operator expects long pauses.
+/// How long a host may be silent before it is down. A long election timeout means that the operator expects
+/// long pauses.
 pub(crate) fn down_after(election_timeout_ms: u64) -> Duration {
     SILENCE_MAX.max(6 * Duration::from_millis(election_timeout_ms))
 }
@@ -50,8 +51,8 @@ pub struct Goals {
     pub merge_after: Duration,
     /// The replicas of a host that has been silent for this long are replaced.
     pub gone_after: Duration,
-    /// How long MVCC versions stay readable. A transaction must commit within half of it, and a client must stop
-    /// retrying a request before it ends.
+    /// How long MVCC versions stay readable. A transaction must commit within half of it, and a client must
+    /// stop retrying a request before it ends.
     pub kept_for: Duration,
 }
 
@@ -154,8 +155,8 @@ pub struct Decision {
 }
 
 impl Known {
-    /// Combines the directory's state with the leaders' latest reports. With `is_exact`, balancing also evens out small
-    /// differences between hosts.
+    /// Combines the directory's state with the leaders' latest reports. With `is_exact`, balancing also evens
+    /// out small differences between hosts.
     pub fn new(
         directory: Directory,
         regions: BTreeMap<GroupId, Condition>,
@@ -260,14 +261,14 @@ impl Known {
         self.loads.get(&host).map_or(0, |(_, load)| *load)
     }
 
-    /// Whether moving `size` narrows the gap between two hosts by enough. Without `difference_min`, small fluctuations
-    /// would move it back.
+    /// Whether moving `size` narrows the gap between two hosts by enough. Without `difference_min`, small
+    /// fluctuations would move it back.
     fn is_worth_moving(&self, size: u64, (source, destination): (u64, u64), difference_min: u64) -> bool {
         destination + size + if self.is_exact { 0 } else { difference_min } < source
     }
 
-    /// The best host for a new replica: preferably in a zone that the region does not use, then the one with the least
-    /// data. A sick host is the last choice. `without` is a replica that the new one replaces.
+    /// The best host for a new replica: preferably in a zone that the region does not use, then the one with
+    /// the least data. A sick host is the last choice. `without` is a replica that the new one replaces.
     fn target(&self, placed: &Placed, without: Option<u64>) -> Option<u64> {
         let staying = || placed.replicas.keys().filter(|id| Some(**id) != without).map(|id| id % HOSTS_MAX);
         let zones: BTreeSet<&str> =
@@ -430,8 +431,8 @@ fn check_size(known: &Known, placed: &Placed, condition: &Condition) -> Option<D
 fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u64>) -> Option<Decision> {
     let leader = condition.leader;
     let next = next.filter(|id| !known.recovering_hosts.contains(&(id % HOSTS_MAX)));
-    // The directory's leader stays: a new one needs full reports from all hosts, which a transient load does not
-    // justify.
+    // The directory's leader stays: a new one needs full reports from all hosts, which a transient load does
+    // not justify.
     if let Some(next) = next.filter(|_| placed.region.id != DIRECTORY) {
         let [source, destination] = [leader, next].map(|id| known.host_load(id % HOSTS_MAX));
         if known.is_worth_moving(
@@ -448,8 +449,8 @@ fn balance(known: &Known, placed: &Placed, condition: &Condition, next: Option<u
         let hosts = placed.hosts().filter(|host| *host != old).chain([new]);
         hosts.filter_map(|host| known.host(host)).map(|info| &info.zone).collect::<BTreeSet<_>>().len()
     };
-    // Only followers move. A leader would have to transfer its leadership first, and leader balancing would then
-    // transfer it back.
+    // Only followers move. A leader would have to transfer its leadership first, and leader balancing would
+    // then transfer it back.
     let mut moves = Vec::new();
     // While a replica is unhealthy, the quorum depends on the others.
     let is_unhealthy =

@@ -56,8 +56,8 @@ pub struct ServeArgs {
     /// Data directory; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Hosts of the cluster to join. Without this flag, an empty host bootstraps a new cluster, which grows only once that
-    /// host has restarted with it
+    /// Hosts of the cluster to join. Without this flag, an empty host bootstraps a new cluster, which grows
+    /// only once that host has restarted with it
     #[arg(long, value_name = "HOST:PORT,...", value_parser = |list: &str| parse_list(list, parse_port))]
     join: Vec<Vec<String>>,
     /// Reach peers through other addresses, such as tunnels or proxies
@@ -72,25 +72,29 @@ pub struct ServeArgs {
     /// Time after which the replicas of an unreachable host are replaced. Use the same value on all hosts
     #[arg(long, default_value = "60", value_name = "SECONDS", value_parser = parse_seconds)]
     gone_after: Duration,
-    /// How long old versions stay readable, at least 60. A transaction must commit within half of it. Use the same value on all hosts
+    /// How long old versions stay readable, at least 60. A transaction must commit within half of it. Use the
+    /// same value on all hosts
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(RETENTION_MIN.as_secs()..=604_800))]
     retention: u64,
     /// Threads for networking and consensus. Default: 1 on up to two cores, otherwise one per core
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
-    /// A follower campaigns after one to two times this long without a leader, from 100 to 10000. Raise it for overloaded or distant
-    /// hosts; it also scales the time until a host is down or a replica is stalled. Use the same value on all hosts.
+    /// A follower campaigns after one to two times this long without a leader, from 100 to 10000. Raise it
+    /// for overloaded or distant hosts; it also scales the time until a host is down or a replica is stalled.
+    /// Use the same value on all hosts.
     #[arg(long, default_value_t = 500, value_name = "MS", value_parser = clap::value_parser!(u64).range(100..=10_000))]
     election_timeout_ms: u64,
-    /// Enable lease reads, with this maximum clock drift between hosts in parts per million. They are linearizable only within this
-    /// bound, which a suspended virtual machine exceeds. With 0, a quorum confirms every read
+    /// Enable lease reads, with this maximum clock drift between hosts in parts per million. They are
+    /// linearizable only within this bound, which a suspended virtual machine exceeds. With 0, a quorum
+    /// confirms every read
     #[arg(long, default_value_t = 0, value_name = "PPM")]
     lease_drift_ppm: u64,
     /// Size of the database's page cache
     #[arg(long, default_value_t = CACHE_MIB, value_name = "MIB")]
     cache_mib: u32,
-    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log, for all regions together. It must exceed what is
-    /// written during one snapshot transfer. Default: about a quarter of the free disk space
+    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log, for all regions
+    /// together. It must exceed what is written during one snapshot transfer. Default: about a quarter of the
+    /// free disk space
     #[arg(long, value_name = "BYTES")]
     log_hold_bytes: Option<u64>,
     /// Address of the web dashboard
@@ -106,16 +110,18 @@ pub struct ServeArgs {
     /// and rejects writes that add data. 0 disables it
     #[arg(long, default_value_t = 256 << 20, value_name = "BYTES")]
     disk_reserve_bytes: u64,
-    /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port
+    /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no
+    /// other port
     #[arg(long)]
     expose_monitoring: bool,
-    /// Allow non-loopback addresses without TLS, as behind a service mesh. Any client that reaches the port controls the deployment
+    /// Allow non-loopback addresses without TLS, as behind a service mesh. Any client that reaches the port
+    /// controls the deployment
     #[arg(long)]
     insecure: bool,
     #[command(flatten)]
     tls: TlsArgs,
-    /// Let every client certificate split, merge and move regions, and drain hosts. By default, that needs the name
-    /// admin.shards.openconsensus
+    /// Let every client certificate split, merge and move regions, and drain hosts. By default, that needs
+    /// the name admin.shards.openconsensus
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_clients_administer: bool,
 }

@@ -1,5 +1,5 @@
-//! `Server`: a host and its replicas. It serves clients, executes the directory's orders, and acts as the placement
-//! driver while it leads group 0.
+//! `Server`: a host and its replicas. It serves clients, executes the directory's orders, and acts as the
+//! placement driver while it leads group 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -85,7 +85,8 @@ struct Inner<R, L, T> {
     load_tracker: LoadTracker,
     /// Whether a local group has changed since the last report.
     has_changed: AtomicBool,
-    /// The latest timestamp that [`track_data_changes`](Server::track_data_changes) has seen, and since when. Held while it waits for one.
+    /// The latest timestamp that [`track_data_changes`](Server::track_data_changes) has seen, and since when.
+    /// Held while it waits for one.
     change_tracking: Arc<futures::lock::Mutex<Option<(Timestamp, Instant)>>>,
     /// Triggers a report before the next interval.
     report_trigger: Sender<()>,
@@ -97,9 +98,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    /// Starts serving on `host`, which must run on `replicas`. `directory` lists addresses of hosts that have a
-    /// directory replica or can redirect to one. If it is empty, call [`begin`](Self::begin): the host is then the only one of its
-    /// deployment, and admits no other.
+    /// Starts serving on `host`, which must run on `replicas`. `directory` lists addresses of hosts that have
+    /// a directory replica or can redirect to one. If it is empty, call [`begin`](Self::begin): the host is
+    /// then the only one of its deployment, and admits no other.
     pub fn start(
         host: Host<Shard>,
         info: HostInfo,
@@ -235,7 +236,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         let clock = self.clock(region);
         let now = match clock.inherited(metrics.term) {
             Some(latest) => latest,
-            // Fetched after this host has become leader, so it is later than every read that an earlier leader served.
+            // Fetched after this host has become leader, so it is later than every read that an earlier
+            // leader served.
             None => {
                 let now = self.inner.client.time().await;
                 now.map_err(|error| Failure::Unavailable(error.to_string()))?
@@ -259,8 +261,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     }
 }
 
-/// Waits briefly while the replica is a candidate, then returns its metrics. The first leader of a new region is a
-/// candidate for about a millisecond.
+/// Waits briefly while the replica is a candidate, then returns its metrics. The first leader of a new region
+/// is a candidate for about a millisecond.
 async fn after_election(raft: &Raft<Shard>) -> Arc<RaftMetrics<Shard>> {
     let wait = raft.wait(ELECTION_WAIT_MAX);
     let ended = wait.until("the election to end", |metrics| metrics.role != RoleName::Candidate);

@@ -1,12 +1,12 @@
 //! `Store`: the database that all replicas of a host share.
 //!
-//! A region stores its rows in a *space*, a number that prefixes each key. After a split both halves stay in the same
-//! space, so nothing is copied. A snapshot is installed into a new space, so it never mixes with the rows of an old
-//! replica.
+//! A region stores its rows in a *space*, a number that prefixes each key. After a split both halves stay in
+//! the same space, so nothing is copied. A snapshot is installed into a new space, so it never mixes with the
+//! rows of an old replica.
 //!
-//! The database allows one write transaction at a time, so one thread group-commits the work of all replicas. Commits
-//! are normally not fsynced, because the logs can replay what a crash loses. An fsynced commit, which also makes all
-//! earlier ones durable, precedes every log purge and every removal of a replica.
+//! The database allows one write transaction at a time, so one thread group-commits the work of all replicas.
+//! Commits are normally not fsynced, because the logs can replay what a crash loses. An fsynced commit, which
+//! also makes all earlier ones durable, precedes every log purge and every removal of a replica.
 
 use std::io;
 use std::path::Path;
@@ -43,14 +43,16 @@ const REMOVED: TableDefinition<'static, (u64, u64), ()> = TableDefinition::new("
 /// Singleton rows, such as the directory's state and the next free space.
 const SINGLE: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("single");
 const DIRECTORY: &str = "directory";
-/// The oracle's timestamp. It has its own row, because it changes much more often than the rest of the directory.
+/// The oracle's timestamp. It has its own row, because it changes much more often than the rest of the
+/// directory.
 const TIME: &str = "time";
 /// The current and former hosts of the directory.
 const HOSTS: &str = "hosts";
 const NEXT_SPACE: &str = "next space";
 const FORMAT: &str = "format";
 
-/// The version of rows, snapshots and logged commands. Raise it when their bytes or the effect of a command change.
+/// The version of rows, snapshots and logged commands. Raise it when their bytes or the effect of a command
+/// change.
 pub(crate) const FORMAT_NOW: u64 = 3;
 
 /// The oldest format that this program reads. Format 3 only adds to it.
@@ -70,9 +72,11 @@ pub(crate) struct Replica {
     pub(crate) space: u64,
     /// The approximate size of its keys and values.
     pub(crate) bytes: u64,
-    /// The GC safe point. Reads at earlier timestamps are rejected, and so are transactions that started earlier.
+    /// The GC safe point. Reads at earlier timestamps are rejected, and so are transactions that started
+    /// earlier.
     pub(crate) collected: Timestamp,
-    /// Every write commits after this timestamp. A region that was merged into this one may have served reads up to it.
+    /// Every write commits after this timestamp. A region that was merged into this one may have served reads
+    /// up to it.
     pub(crate) since: Timestamp,
     /// It has applied nothing yet, so its log may not exist.
     pub(crate) is_new: bool,
@@ -119,7 +123,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the file is corrupt, `Unsupported` if it is intact but has another format. Both leave it unchanged.
+    /// `InvalidData` if the file is corrupt, `Unsupported` if it is intact but has another format. Both leave
+    /// it unchanged.
     pub fn open(file: &Path) -> io::Result<Self> {
         Checked::open(file, CACHE_MIB)?.accept()
     }
@@ -162,13 +167,15 @@ impl Store {
         Ok(Self { shared, writer: Arc::new(writer), threads })
     }
 
-    /// Waits until the store finds a corrupt page, or a write finds an undecodable row. All later reads and writes fail.
+    /// Waits until the store finds a corrupt page, or a write finds an undecodable row. All later reads and
+    /// writes fail.
     pub(crate) async fn failed(&self) -> io::Error {
         self.shared.fault.wait().await
     }
 
-    /// Runs `work` in a transaction that other jobs may share, and returns after the commit. With `is_durable` the
-    /// commit is fsynced, which also makes all earlier ones durable. After a disk error, none of the work is committed.
+    /// Runs `work` in a transaction that other jobs may share, and returns after the commit. With
+    /// `is_durable` the commit is fsynced, which also makes all earlier ones durable. After a disk error,
+    /// none of the work is committed.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
         is_durable: bool,
@@ -177,7 +184,8 @@ impl Store {
         self.run(if is_durable { Mode::Durable } else { Mode::Complete }, work).await
     }
 
-    /// Like an unsynced [`write`](Self::write), but [`Tables::advance_applied`] may leave its row for a later commit.
+    /// Like an unsynced [`write`](Self::write), but [`Tables::advance_applied`] may leave its row for a later
+    /// commit.
     pub(crate) async fn apply<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Tables<'_>) -> io::Result<T> + Send + 'static,
@@ -185,7 +193,8 @@ impl Store {
         self.run(Mode::Deferred, work).await
     }
 
-    /// The applied state of a replica that has no batch in flight. In a [`View`], only the membership is current.
+    /// The applied state of a replica that has no batch in flight. In a [`View`], only the membership is
+    /// current.
     pub(crate) fn applied(&self, group: GroupId) -> io::Result<AppliedState<Shard>> {
         let deferred = self.shared.deferred().get(&group).cloned();
         deferred.map_or_else(|| self.read()?.applied(group), Ok)
@@ -293,7 +302,8 @@ impl<'t> Tables<'t> {
         self.applied.insert(group, encode(applied)?.as_slice()).map(drop).map_err(io_error)
     }
 
-    /// Records the applied state after a batch. Unless it `is_urgent`, the row may wait for the next durable commit.
+    /// Records the applied state after a batch. Unless it `is_urgent`, the row may wait for the next durable
+    /// commit.
     pub(crate) fn advance_applied(
         &mut self,
         group: GroupId,
@@ -361,17 +371,17 @@ impl<'t> Tables<'t> {
         self.single.insert(TIME, encode(&time)?.as_slice()).map(drop).map_err(io_error)
     }
 
-    /// Whether the replica's data is smaller than `bytes_max`. Measures the rows, because the stored size is only an
-    /// estimate after a split.
+    /// Whether the replica's data is smaller than `bytes_max`. Measures the rows, because the stored size is
+    /// only an estimate after a split.
     pub(crate) fn is_smaller_than(&self, replica: &Replica, bytes_max: u64) -> io::Result<bool> {
         let tables = (&self.versions, &self.locks, &self.marks);
         let rows = view::rows(tables, replica, None, bytes_max as usize)?;
         Ok(rows.iter().map(Row::bytes).sum::<u64>() < bytes_max)
     }
 
-    /// Clears the range of `region` in `space`, for the replica of `group`. Replicas in one space must never overlap.
-    /// Any other replica that overlaps the range, because it lags or was merged, first moves to a new space with all
-    /// its rows.
+    /// Clears the range of `region` in `space`, for the replica of `group`. Replicas in one space must never
+    /// overlap. Any other replica that overlaps the range, because it lags or was merged, first moves to a
+    /// new space with all its rows.
     pub(crate) fn claim_range(&mut self, group: GroupId, space: u64, region: &Region) -> io::Result<()> {
         for (other, replica) in view::replicas(&self.replicas)? {
             let is_known = replica.region.version != 0;

@@ -1,15 +1,17 @@
-//! The rules of transactions: Percolator's two-phase commit (OSDI 2010), which writes keys of many regions atomically.
+//! The rules of transactions: Percolator's two-phase commit (OSDI 2010), which writes keys of many regions
+//! atomically.
 //!
-//! A transaction gets a start timestamp, and reads a snapshot at it. To commit, it prewrites (locks) each key that it
-//! writes and gets a commit timestamp. It then commits its *primary* key, which decides the outcome, and finally the
-//! secondary keys.
+//! A transaction gets a start timestamp, and reads a snapshot at it. To commit, it prewrites (locks) each key
+//! that it writes and gets a commit timestamp. It then commits its *primary* key, which decides the outcome,
+//! and finally the secondary keys.
 //!
-//! A client that finds a lock asks the primary key's region for the transaction's status, and commits or rolls back the
-//! locked key accordingly. For example, a client prewrites `a` and `b`, commits `a`, and crashes. The next reader of
-//! `b` finds the lock, learns that `a` was committed at 70, and commits `b` at 70 too.
+//! A client that finds a lock asks the primary key's region for the transaction's status, and commits or
+//! rolls back the locked key accordingly. For example, a client prewrites `a` and `b`, commits `a`, and
+//! crashes. The next reader of `b` finds the lock, learns that `a` was committed at 70, and commits `b` at 70
+//! too.
 //!
-//! Regions evaluate these rules while they apply commands. All replicas therefore decide alike, and commands on the
-//! same key never run concurrently. The client side is in [`client`](crate::client).
+//! Regions evaluate these rules while they apply commands. All replicas therefore decide alike, and commands
+//! on the same key never run concurrently. The client side is in [`client`](crate::client).
 
 use std::io;
 
@@ -83,10 +85,12 @@ pub enum Outcome {
 type Decided<T = ()> = io::Result<Result<T, Refusal>>;
 
 impl Rows<'_, '_> {
-    /// Writes keys of one region atomically, as `writer`, at `commit` or later. A transaction is rejected if a key has a version newer than `after`.
+    /// Writes keys of one region atomically, as `writer`, at `commit` or later. A transaction is rejected if
+    /// a key has a version newer than `after`.
     ///
-    /// If `writer` has written the first key since `after`, the command is a retry and changes nothing. That rule is part of the log format: replay
-    /// and replicas of other releases must skip the same entries. A skipped batch with an unwritten key is reported as a conflict.
+    /// If `writer` has written the first key since `after`, the command is a retry and changes nothing. That
+    /// rule is part of the log format: replay and replicas of other releases must skip the same entries. A
+    /// skipped batch with an unwritten key is reported as a conflict.
     pub(crate) fn write(
         &mut self,
         (writer, is_transaction): (u64, bool),
@@ -210,8 +214,8 @@ impl Rows<'_, '_> {
         Ok(Ok(()))
     }
 
-    /// The status of a transaction, from its primary key. Rolls it back unless it is committed or has an unexpired
-    /// primary lock.
+    /// The status of a transaction, from its primary key. Rolls it back unless it is committed or has an
+    /// unexpired primary lock.
     pub(crate) fn check_status(
         &mut self,
         now: LogTime,

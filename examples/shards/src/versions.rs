@@ -17,20 +17,20 @@ pub(crate) use garbage::Garbage;
 /// A value. Values are arbitrary bytes.
 pub type Value = Vec<u8>;
 
-/// A position in the commit order. The timestamp oracle in the [directory](crate::directory) issues even timestamps,
-/// and regions choose odd ones for one-phase writes.
+/// A position in the commit order. The timestamp oracle in the [directory](crate::directory) issues even
+/// timestamps, and regions choose odd ones for one-phase writes.
 pub type Timestamp = u64;
 
-/// The distance between the oracle's timestamps. Each one opens a new span, and regions choose timestamps only within
-/// open spans. A timestamp that is requested after a write completed is therefore greater than the write's, and a read
-/// at it sees the write.
+/// The distance between the oracle's timestamps. Each one opens a new span, and regions choose timestamps
+/// only within open spans. A timestamp that is requested after a write completed is therefore greater than
+/// the write's, and a read at it sees the write.
 ///
-/// For example, with spans of 100: the oracle issues 300, and a region commits at 301, 303 and 305. The oracle's next
-/// timestamp is 400. After 399 the region must ask the oracle too.
+/// For example, with spans of 100: the oracle issues 300, and a region commits at 301, 303 and 305. The
+/// oracle's next timestamp is 400. After 399 the region must ask the oracle too.
 pub(crate) const SPAN: u64 = 1 << 14;
 
-/// Converts milliseconds to timestamp units. The oracle's timestamps follow the wall clock, so they reveal a version's
-/// age.
+/// Converts milliseconds to timestamp units. The oracle's timestamps follow the wall clock, so they reveal a
+/// version's age.
 pub(crate) const fn from_millis(ms: u64) -> Timestamp {
     ms << 18
 }
@@ -117,7 +117,8 @@ impl Lock {
     }
 }
 
-/// The error for bytes that cannot be decoded. Checksums find corruption earlier, so another version of the program wrote them.
+/// The error for bytes that cannot be decoded. Checksums find corruption earlier, so another version of the
+/// program wrote them.
 pub(crate) fn undecodable(cause: impl std::fmt::Display) -> io::Error {
     let message = format!("a record cannot be decoded ({cause}): run the version of shards that wrote it");
     io::Error::new(io::ErrorKind::Unsupported, message)
@@ -188,7 +189,8 @@ where
         row.map(|(row_key, version)| Ok((!row_key.value().2, Version::decode(version.value())?))).transpose()
     }
 
-    /// The timestamp at which `writer` committed this key, if it did. Searches only the versions later than `after`.
+    /// The timestamp at which `writer` committed this key, if it did. Searches only the versions later than
+    /// `after`.
     pub(crate) fn outcome(&self, key: &[u8], writer: u64, after: Timestamp) -> io::Result<Option<Timestamp>> {
         Ok(self.history(key, writer, after)?.1)
     }
@@ -231,7 +233,8 @@ where
         Ok(found)
     }
 
-    /// The value in the snapshot at `at` and its commit timestamp, which is 0 if the key has no version there.
+    /// The value in the snapshot at `at` and its commit timestamp, which is 0 if the key has no version
+    /// there.
     pub(crate) fn get(
         &self,
         key: &[u8],

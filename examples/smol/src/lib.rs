@@ -1,7 +1,7 @@
 //! A TCP transport on smol's sockets, for [`RequestNetwork`](openconsensus::RequestNetwork).
 //!
-//! Each request opens a connection, which is simple but slow. Any client that reaches the port can impersonate a node, so use a
-//! trusted network.
+//! Each request opens a connection, which is simple but slow. Any client that reaches the port can
+//! impersonate a node, so use a trusted network.
 
 use std::io;
 use std::time::Duration;

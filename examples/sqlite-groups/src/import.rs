@@ -20,8 +20,8 @@ pub fn check_finished(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Imports each `TENANT/GROUP.db` below `old`, as a group whose only member is `host`. Returns how many groups are new. Repeat it after a
-/// failure.
+/// Imports each `TENANT/GROUP.db` below `old`, as a group whose only member is `host`. Returns how many
+/// groups are new. Repeat it after a failure.
 pub async fn import_all(dir: &Path, host: u64, address: &str, old: &Path) -> Result<usize> {
     let (databases, stores) = (list(old)?, crate::open(dir, host, &WalOptions::default())?);
     File::create(dir.join(MARKER))?.sync_all()?;

@@ -9,8 +9,8 @@ use rusqlite::{Connection, OptionalExtension, TransactionBehavior};
 
 use crate::{App, Codec, view::View};
 
-/// Every commit and checkpoint is fsynced. Keep that: `view.rs` ignores a failed checkpoint, which can lose commits
-/// with `synchronous = NORMAL`.
+/// Every commit and checkpoint is fsynced. Keep that: `view.rs` ignores a failed checkpoint, which can lose
+/// commits with `synchronous = NORMAL`.
 pub(crate) const FSYNCS: &str = "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;";
 /// The checkpoint fsyncs what a killed process has left. The limit shrinks the WAL after a long read.
 const SETUP: &str = "
@@ -56,8 +56,8 @@ impl Database {
 
     /// Makes all commits durable. Each is in the WAL, or a checkpoint has fsynced it.
     ///
-    /// It calls the operating system itself. A dummy write would not force an fsync: if an `UPDATE` leaves its row
-    /// unchanged, SQLite writes nothing, and skips the fsync.
+    /// It calls the operating system itself. A dummy write would not force an fsync: if an `UPDATE` leaves
+    /// its row unchanged, SQLite writes nothing, and skips the fsync.
     pub(crate) fn fsync(&self) -> BoxFuture<'static, io::Result<()>> {
         let path = self.path.clone();
         self.call(move |_| Ok(sync_wal(&path)?))

@@ -1,6 +1,7 @@
 //! Converts the data of version 0.1.5 of this example, and then runs `main.rs`.
 //!
-//! A copy of the example has no such data. Delete this file there, and set the binary's `path` in `Cargo.toml` to `src/main.rs`.
+//! A copy of the example has no such data. Delete this file there, and set the binary's `path` in
+//! `Cargo.toml` to `src/main.rs`.
 
 #[path = "main.rs"]
 mod program;
@@ -23,7 +24,8 @@ fn main() -> Result<()> {
     program::main()
 }
 
-/// Another process may use the directory, so this only reads. After an error, the conversion checks again under the locks.
+/// Another process may use the directory, so this only reads. After an error, the conversion checks again
+/// under the locks.
 fn may_need_conversion(dir: &Path) -> bool {
     let path = dir.join("state.db");
     let check = || has_snapshot_table(&Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY)?);

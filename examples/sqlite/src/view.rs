@@ -42,7 +42,8 @@ impl View {
         Ok(self.applied.clone())
     }
 
-    /// Overwrites `to` in one transaction. It flushes between steps, because one large fsync would delay the log.
+    /// Overwrites `to` in one transaction. It flushes between steps, because one large fsync would delay the
+    /// log.
     pub(crate) fn copy_pages(&self, to: &mut Connection, flush: impl Fn() -> io::Result<()>) -> Result<()> {
         let pages = (STEP_BYTES / self.pragma("page_size")?) as i32;
         let backup = Backup::new(&self.db, to)?;
@@ -75,15 +76,16 @@ impl View {
     }
 }
 
-/// The WAL has grown while the view was open. Checkpoint it here, or the next `apply` would have to. The second
-/// pass takes what was written during the first.
+/// The WAL has grown while the view was open. Checkpoint it here, or the next `apply` would have to. The
+/// second pass takes what was written during the first.
 impl Drop for View {
     fn drop(&mut self) {
         let _ = self.db.execute_batch("COMMIT; PRAGMA wal_checkpoint; PRAGMA wal_checkpoint");
     }
 }
 
-/// Makes `copy` fit the database at `live`, and returns its path. An error of SQLite only rejects the snapshot.
+/// Makes `copy` fit the database at `live`, and returns its path. An error of SQLite only rejects the
+/// snapshot.
 pub(crate) fn prepare_restore(copy: &CopySource, live: &Path) -> io::Result<PathBuf> {
     let rejected =
         |error| io::Error::new(io::ErrorKind::InvalidData, format!("cannot restore the snapshot: {error}"));
@@ -99,7 +101,8 @@ pub(crate) fn prepare_restore(copy: &CopySource, live: &Path) -> io::Result<Path
     Ok(copy.path().into())
 }
 
-/// The live database could change its page size only with no other connection open, so this converts the copy.
+/// The live database could change its page size only with no other connection open, so this converts the
+/// copy.
 fn set_page_size(copy: &CopySource, page_bytes: u64) -> Result<()> {
     if View::open(copy.path())?.pragma("page_size")? == page_bytes {
         return Ok(());

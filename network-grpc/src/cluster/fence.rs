@@ -1,6 +1,7 @@
 //! The call by which a recovered cluster tells a node of the old one to stop.
 //!
-//! Its request and response are `google.protobuf.StringValue`, with the successor's id, and `google.protobuf.Empty`.
+//! Its request and response are `google.protobuf.StringValue`, with the successor's id, and
+//! `google.protobuf.Empty`.
 
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
@@ -19,8 +20,8 @@ use super::{ClusterGuard, ClusterPin, Protected, format_id, id_in, parse_id};
 const PATH: &str = "/openconsensus.v1.Fencing/Fence";
 const REQUEST_BYTES_MAX: usize = 1024;
 
-/// Tells the node on `channel` that `successor` has replaced the cluster `old`. Success means that the node has received
-/// the call, not that it has stopped. Repeat the call for as long as the node may return.
+/// Tells the node on `channel` that `successor` has replaced the cluster `old`. Success means that the node
+/// has received the call, not that it has stopped. Repeat the call for as long as the node may return.
 ///
 /// # Errors
 ///
@@ -33,10 +34,11 @@ pub async fn fence(channel: Channel, old: ClusterId, successor: ClusterId) -> Re
 }
 
 impl ClusterGuard {
-    /// A service that accepts [`fence`], and a future that then resolves to the successor's id. The application should
-    /// record that durably, shut the node down, and not restart it.
+    /// A service that accepts [`fence`], and a future that then resolves to the successor's id. The
+    /// application should record that durably, shut the node down, and not restart it.
     ///
-    /// **Any client of this service can stop the node.** Serve it only where clients may administer the cluster.
+    /// **Any client of this service can stop the node.** Serve it only where clients may administer the
+    /// cluster.
     pub fn fence_service(&self) -> (Protected<FenceService>, impl Future<Output = ClusterId> + Send + use<>) {
         let (sender, mut receiver) = mpsc::channel(1);
         let fenced = async move {

@@ -12,10 +12,11 @@ use crate::connection::keepalive::Keepalive;
 #[cfg(feature = "tls")]
 use crate::tls::{Subject, Tls};
 
-/// Connects clients to the application's [`Services`](crate::Services), over slow links and with slow DNS too.
+/// Connects clients to the application's [`Services`](crate::Services), over slow links and with slow DNS
+/// too.
 ///
-/// A DNS lookup that exceeds the connect timeout continues and serves the next attempt, so keep one dialer per client. Clones share
-/// these results.
+/// A DNS lookup that exceeds the connect timeout continues and serves the next attempt, so keep one dialer
+/// per client. Clones share these results.
 #[derive(Clone, Debug)]
 pub struct Dialer {
     tcp: TcpConnector,
@@ -47,15 +48,16 @@ impl Dialer {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Pings a connection that has received nothing for `interval`, and closes it after a further `timeout`. Both default to 5 s.
-    /// Recently sent data may still be in flight, and extends the timeout by up to a minute.
+    /// Pings a connection that has received nothing for `interval`, and closes it after a further `timeout`.
+    /// Both default to 5 s. Recently sent data may still be in flight, and extends the timeout by up to a
+    /// minute.
     #[must_use]
     pub fn with_keepalive(self, interval: Duration, timeout: Duration) -> Self {
         Self { keepalive: Keepalive::new(interval, timeout), ..self }
     }
 
-    /// Limits each attempt to connect. Unlike the timeout of an [`Endpoint`], it fails with a [`tonic::ConnectError`], which shows that
-    /// no request was sent.
+    /// Limits each attempt to connect. Unlike the timeout of an [`Endpoint`], it fails with a
+    /// [`tonic::ConnectError`], which shows that no request was sent.
     #[must_use]
     pub fn with_connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }
@@ -67,8 +69,8 @@ impl Dialer {
         Self { counts: Some(counts), ..self }
     }
 
-    /// Connects to `endpoint`, whose scheme must be `http`. Its TCP and keepalive settings are ignored. The channel reconnects
-    /// automatically.
+    /// Connects to `endpoint`, whose scheme must be `http`. Its TCP and keepalive settings are ignored. The
+    /// channel reconnects automatically.
     ///
     /// # Errors
     ///

@@ -12,25 +12,27 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// Opens the peer connections of a [`GrpcNetwork`](crate::GrpcNetwork), for example over TLS, a tunnel or a Unix
-/// socket. `Tls` (feature `tls`) implements it.
+/// Opens the peer connections of a [`GrpcNetwork`](crate::GrpcNetwork), for example over TLS, a tunnel or a
+/// Unix socket. `Tls` (feature `tls`) implements it.
 #[async_trait]
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to node `id` at its [`Endpoint`](crate::Endpoint) address. The future is dropped when the attempt times
-    /// out; see [`connect_timeout_ms`](crate::GrpcConfig::connect_timeout_ms).
+    /// Connects to node `id` at its [`Endpoint`](crate::Endpoint) address. The future is dropped when the
+    /// attempt times out; see [`connect_timeout_ms`](crate::GrpcConfig::connect_timeout_ms).
     ///
     /// # Errors
     ///
     /// Convert an [`Untrusted`] into the error if the remote side is not that node, or rejects this one.
     async fn connect(&self, id: &str, address: &str) -> io::Result<Box<dyn ByteStream>>;
 
-    /// The maximum age of a connection, before which it is replaced without losing messages. The default is unlimited.
+    /// The maximum age of a connection, before which it is replaced without losing messages. The default is
+    /// unlimited.
     fn connection_age_max(&self) -> Option<Duration> {
         None
     }
 
-    /// Whether its streams close themselves when the peer's credentials become invalid. A working connection then outlives
-    /// [`connection_age_max`](Self::connection_age_max) until it can be replaced. The default is `false`.
+    /// Whether its streams close themselves when the peer's credentials become invalid. A working connection
+    /// then outlives [`connection_age_max`](Self::connection_age_max) until it can be replaced. The default
+    /// is `false`.
     fn revalidates(&self) -> bool {
         false
     }
@@ -38,7 +40,8 @@ pub trait Connector: Send + Sync + 'static {
 
 /// Why a connection was not opened: one side has rejected the other's identity. Nothing was sent on it.
 ///
-/// It converts into an [`io::Error`]. The kind of that error says nothing, because a firewall also causes `PermissionDenied`.
+/// It converts into an [`io::Error`]. The kind of that error says nothing, because a firewall also causes
+/// `PermissionDenied`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Untrusted(pub String);
@@ -67,8 +70,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 type Dialling = BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
-/// Opens a channel whose connections come from `dial`. Nothing here is generic or `async`, so the HTTP/2 client is compiled once, in this
-/// crate.
+/// Opens a channel whose connections come from `dial`. Nothing here is generic or `async`, so the HTTP/2
+/// client is compiled once, in this crate.
 #[inline(never)]
 pub(crate) fn open_channel(
     endpoint: Endpoint,

@@ -1,7 +1,7 @@
 //! A TCP connector that tolerates slow or failing DNS.
 //!
-//! Every attempt looks the name up again. The lookup is a task that outlives the attempt, so even one that exceeds every timeout serves
-//! a later attempt. While it is slow or fails, the previous result is used.
+//! Every attempt looks the name up again. The lookup is a task that outlives the attempt, so even one that
+//! exceeds every timeout serves a later attempt. While it is slow or fails, the previous result is used.
 
 use std::collections::HashMap;
 use std::io;

@@ -13,8 +13,9 @@ use crate::connection::connector::{Connector, Untrusted};
 use crate::connection::keepalive::Keepalive;
 use crate::send::peer::PeerErrorKind;
 
-/// A [`TypeConfig::Node`](openconsensus::TypeConfig::Node) that contains a gRPC address. For `String`, anything after a
-/// `/` is ignored and may hold, for example, a client address. Implement it to store other details in the membership.
+/// A [`TypeConfig::Node`](openconsensus::TypeConfig::Node) that contains a gRPC address. For `String`,
+/// anything after a `/` is ignored and may hold, for example, a client address. Implement it to store other
+/// details in the membership.
 pub trait Endpoint {
     /// `host:port`, where host is a name, an IPv4 address or an IPv6 address in brackets.
     fn endpoint(&self) -> &str;

@@ -9,8 +9,8 @@ use std::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A reader yields after so many bytes. HTTP/2 would otherwise read a whole socket buffer before any call can take its frames, and it
-/// closes a connection with too many small ones unread.
+/// A reader yields after so many bytes. HTTP/2 would otherwise read a whole socket buffer before any call can
+/// take its frames, and it closes a connection with too many small ones unread.
 const BURST_BYTES_MAX: usize = 128 << 10;
 
 /// The activity on a stream since its guard last reset these fields.
@@ -20,8 +20,8 @@ pub(crate) struct Traffic {
     pub(crate) written: AtomicUsize,
 }
 
-/// Counts the bytes of a channel's connections, which tells a dead connection from one that carries a large message. Clones share the
-/// counts. See [`Dialer::with_byte_counts`](crate::Dialer::with_byte_counts).
+/// Counts the bytes of a channel's connections, which tells a dead connection from one that carries a large
+/// message. Clones share the counts. See [`Dialer::with_byte_counts`](crate::Dialer::with_byte_counts).
 #[derive(Clone, Debug, Default)]
 pub struct ByteCounts(Arc<Counts>);
 
@@ -75,8 +75,9 @@ impl<S: Unpin, T> Guarded<S, T> {
         }
     }
 
-    /// Makes a shutdown wait until the other side closes, or the guard resolves. A closed TCP socket responds to further input, such
-    /// as a window update, with a reset, which discards the data that it has yet to send.
+    /// Makes a shutdown wait until the other side closes, or the guard resolves. A closed TCP socket responds
+    /// to further input, such as a window update, with a reset, which discards the data that it has yet to
+    /// send.
     pub(crate) fn lingering(self) -> Self {
         Self { lingers: true, ..self }
     }

@@ -1,10 +1,11 @@
 //! Distinguishes a dead connection from a slow one.
 //!
-//! An HTTP/2 ping queues after the data in socket buffers and tunnels, so a late response does not imply a dead
-//! connection. Pings here only create traffic on idle connections, and any received byte proves liveness.
+//! An HTTP/2 ping queues after the data in socket buffers and tunnels, so a late response does not imply a
+//! dead connection. Pings here only create traffic on idle connections, and any received byte proves
+//! liveness.
 //!
-//! A node that only sends asks its peer for periodic empty responses. Application calls have no such responses, so
-//! their sender extends the timeout by the time that its data may need to arrive.
+//! A node that only sends asks its peer for periodic empty responses. Application calls have no such
+//! responses, so their sender extends the timeout by the time that its data may need to arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -76,7 +77,8 @@ impl Keepalive {
         open_channel(endpoint, Box::new(guarded)).await
     }
 
-    /// Resolves when the connection is dead. It counts steps instead of reading the clock, so a pause of this process is one step.
+    /// Resolves when the connection is dead. It counts steps instead of reading the clock, so a pause of this
+    /// process is one step.
     pub(crate) async fn dead(self, traffic: Arc<Traffic>) -> String {
         let mut remaining = self.silence_max;
         while !remaining.is_zero() {
@@ -119,8 +121,8 @@ pub(crate) fn requested(metadata: &MetadataMap) -> impl Stream<Item = ()> + Send
 mod tests {
     use super::*;
 
-    /// The seconds that a connection survives without reading, if it writes `first` bytes and then `later` bytes a
-    /// second.
+    /// The seconds that a connection survives without reading, if it writes `first` bytes and then `later`
+    /// bytes a second.
     fn survives(keepalive: Keepalive, first: usize, later: usize) -> usize {
         let remaining = keepalive.after_step(keepalive.silence_max, true, first);
         let steps = std::iter::successors(Some(remaining), |remaining| {

@@ -1,5 +1,5 @@
-//! Admission control: limits the inbound connections, and evicts one that is neither a peer's nor a client's when a new one needs its
-//! slot.
+//! Admission control: limits the inbound connections, and evicts one that is neither a peer's nor a client's
+//! when a new one needs its slot.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,17 +18,19 @@ use crate::connection::keepalive::Keepalive;
 use crate::receive::rejections::Rejections;
 use crate::tls::{self, Credentials, Tls, Transport};
 
-/// Connection slots in addition to the client limit, for peers and for connections without a role. They let a peer connect however
-/// many clients there are.
+/// Connection slots in addition to the client limit, for peers and for connections without a role. They let a
+/// peer connect however many clients there are.
 const PEER_SLOTS: usize = 64;
 
-/// The maximum exempt calls in flight on connections without a role. Each may pin a connection, so each has a slot of its own.
+/// The maximum exempt calls in flight on connections without a role. Each may pin a connection, so each has a
+/// slot of its own.
 const EXEMPT_CALLS_MAX: usize = 16;
 
 /// The least time between two warnings about the client limit.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A metadata key of the status with which a server at its limit of client connections rejects a call. That call had no effect.
+/// A metadata key of the status with which a server at its limit of client connections rejects a call. That
+/// call had no effect.
 pub const CONNECTION_LIMIT_KEY: &str = "openconsensus-connection-limit";
 
 /// Assigns slots to inbound connections.
@@ -111,8 +113,8 @@ impl Admission {
         .lingering())
     }
 
-    /// Closes the oldest connection without a role or a call in flight. Rejected clients go first, because they keep reconnecting, and
-    /// would otherwise displace a peer or an operator before its first call.
+    /// Closes the oldest connection without a role or a call in flight. Rejected clients go first, because
+    /// they keep reconnecting, and would otherwise displace a peer or an operator before its first call.
     fn evict(&self) {
         let callers = || self.without_role.iter().filter_map(Weak::upgrade);
         for caller in callers().filter(|caller| caller.state().was_rejected).chain(callers()) {
@@ -190,8 +192,8 @@ impl Caller {
         request.get::<Arc<Self>>().map_or(Ok(()), |caller| caller.credentials.check_encrypted())
     }
 
-    /// Checks the id that a peer claims against its certificate. Connections that another server accepted pass, and
-    /// that server should use [`GrpcService::with_check`](crate::GrpcService::with_check).
+    /// Checks the id that a peer claims against its certificate. Connections that another server accepted
+    /// pass, and that server should use [`GrpcService::with_check`](crate::GrpcService::with_check).
     pub(crate) fn check_peer(request: &Extensions, id: &str) -> Result<(), Status> {
         request.get::<Arc<Self>>().map_or(Ok(()), |caller| caller.credentials.check_node(id))
     }
@@ -205,8 +207,8 @@ impl Caller {
         }
     }
 
-    /// Admits a call to an application's service. Unless it is exempt, its connection becomes a client's. Fails if the certificate is
-    /// neither a client's nor an admin's, or the client limit is reached.
+    /// Admits a call to an application's service. Unless it is exempt, its connection becomes a client's.
+    /// Fails if the certificate is neither a client's nor an admin's, or the client limit is reached.
     pub(crate) fn admit_client(
         request: &mut Extensions,
         is_exempt: bool,
@@ -239,15 +241,16 @@ impl Caller {
     }
 }
 
-/// Whether the caller of an application's service may make admin calls, given the extensions of its HTTP or tonic request.
+/// Whether the caller of an application's service may make admin calls, given the extensions of its HTTP or
+/// tonic request.
 ///
-/// True only if the connection uses TLS, and its verified certificate has the name `admin.CLUSTER.openconsensus` or
-/// `node.CLUSTER.openconsensus`. Nodes count because they make such calls for each other, though a node's certificate needs the
-/// client name too to reach an application's service.
+/// True only if the connection uses TLS, and its verified certificate has the name
+/// `admin.CLUSTER.openconsensus` or `node.CLUSTER.openconsensus`. Nodes count because they make such calls
+/// for each other, though a node's certificate needs the client name too to reach an application's service.
 ///
-/// False on a plaintext connection, also where TLS is optional or the feature `tls` is off, and on a connection that no
-/// [`GrpcServer`](crate::GrpcServer) accepted. The names are checked once per connection, which is closed if its certificate expires
-/// or is revoked.
+/// False on a plaintext connection, also where TLS is optional or the feature `tls` is off, and on a
+/// connection that no [`GrpcServer`](crate::GrpcServer) accepted. The names are checked once per connection,
+/// which is closed if its certificate expires or is revoked.
 ///
 /// Also false for a request with the metadata [`ON_BEHALF_OF_CLIENT_KEY`].
 pub fn is_admin(extensions: &Extensions) -> bool {
@@ -255,8 +258,8 @@ pub fn is_admin(extensions: &Extensions) -> bool {
         && extensions.get::<Arc<Caller>>().is_some_and(|caller| caller.credentials.is_admin())
 }
 
-/// A metadata key, with any value, by which a caller gives up its admin rights for one request. A node adds it when it proxies the
-/// request of a client that is no admin.
+/// A metadata key, with any value, by which a caller gives up its admin rights for one request. A node adds
+/// it when it proxies the request of a client that is no admin.
 pub const ON_BEHALF_OF_CLIENT_KEY: &str = "openconsensus-on-behalf-of-client";
 
 /// The extension of a request that has [`ON_BEHALF_OF_CLIENT_KEY`].

@@ -1,9 +1,9 @@
-//! Tracks the inbound `Messages` calls. Only the latest call of each sender and lane is read. It waits for its
-//! predecessor to end, which keeps the lane in order across reconnections.
+//! Tracks the inbound `Messages` calls. Only the latest call of each sender and lane is read. It waits for
+//! its predecessor to end, which keeps the lane in order across reconnections.
 //!
-//! A sender is identified by its id and by the random `sender_process` of its `Hello`, which a lane keeps when it
-//! reconnects after a failure. A node of another cluster may have a member's id, and must not displace that member's
-//! call. Responses that use the inbound route go to every urgent call with the id.
+//! A sender is identified by its id and by the random `sender_process` of its `Hello`, which a lane keeps
+//! when it reconnects after a failure. A node of another cluster may have a member's id, and must not
+//! displace that member's call. Responses that use the inbound route go to every urgent call with the id.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -51,8 +51,8 @@ pub(crate) struct Call<C: TypeConfig> {
     valid: watch::Receiver<()>,
 }
 
-/// The maximum responses queued on one call: as many as a leader has appends in flight. Further ones are dropped, and
-/// the sender retries its requests.
+/// The maximum responses queued on one call: as many as a leader has appends in flight. Further ones are
+/// dropped, and the sender retries its requests.
 const QUEUED_RESPONSES_MAX: usize = 256;
 
 impl<C: TypeConfig> Default for Calls<C> {
@@ -62,8 +62,8 @@ impl<C: TypeConfig> Default for Calls<C> {
 }
 
 impl<C: TypeConfig> Calls<C> {
-    /// Registers a call, and returns it with the stream of its responses. Signals the previous call of the same sender
-    /// and lane that it is replaced.
+    /// Registers a call, and returns it with the stream of its responses. Signals the previous call of the
+    /// same sender and lane that it is replaced.
     pub(crate) fn begin(
         self: &Arc<Self>,
         sender: C::NodeId,
@@ -87,8 +87,8 @@ impl<C: TypeConfig> Calls<C> {
         )
     }
 
-    /// Sends responses to every process with the id `sender`. A process that is not the intended recipient rejects
-    /// them.
+    /// Sends responses to every process with the id `sender`. A process that is not the intended recipient
+    /// rejects them.
     pub(crate) fn respond(&self, sender: C::NodeId, messages: &[Message<C>]) {
         for ((id, _, lane), call) in &mut self.state().current {
             if *id == sender && *lane == Lane::Urgent {

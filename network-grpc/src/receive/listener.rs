@@ -27,9 +27,11 @@ use crate::receive::socket::Listener;
 use crate::runtime::with_tokio;
 use crate::tls::Tls;
 
-/// A bound listener. Connections wait in its backlog until it is served. Outside tokio, it uses the private runtime of [`with_tokio`].
+/// A bound listener. Connections wait in its backlog until it is served. Outside tokio, it uses the private
+/// runtime of [`with_tokio`].
 ///
-/// On an address other than loopback, it serves only with TLS or [`GrpcConfig::insecure`]. See [`check`](Self::check).
+/// On an address other than loopback, it serves only with TLS or [`GrpcConfig::insecure`]. See
+/// [`check`](Self::check).
 #[derive(Debug)]
 pub struct GrpcServer {
     listener: Listener,
@@ -68,22 +70,23 @@ pub enum BindError {
     },
 }
 
-/// The largest HTTP/2 frame that is accepted. Each frame costs a system call or two on both sides, so the HTTP/2
-/// default of 16 KiB needs a quarter more CPU time for large requests.
+/// The largest HTTP/2 frame that is accepted. Each frame costs a system call or two on both sides, so the
+/// HTTP/2 default of 16 KiB needs a quarter more CPU time for large requests.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 
-/// How many calls on one connection may be cancelled before the server accepts them. More close the connection. HTTP/2
-/// libraries allow 20, as a defence against rapid reset attacks. That is too few here: while a node is paused, many
-/// callers on a shared connection may time out, and closing it would also fail the callers that still wait. Each
-/// cancelled call takes a few hundred bytes.
+/// How many calls on one connection may be cancelled before the server accepts them. More close the
+/// connection. HTTP/2 libraries allow 20, as a defence against rapid reset attacks. That is too few here:
+/// while a node is paused, many callers on a shared connection may time out, and closing it would also fail
+/// the callers that still wait. Each cancelled call takes a few hundred bytes.
 const PENDING_RESETS_MAX: usize = 10_000;
 
-/// The default for [`GrpcServer::with_calls_per_connection_max`]. hyper's 200 would let a client's long-lived streams, such as watches,
-/// block its other calls.
+/// The default for [`GrpcServer::with_calls_per_connection_max`]. hyper's 200 would let a client's long-lived
+/// streams, such as watches, block its other calls.
 const CALLS_MAX: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
 
-/// How many streams the server resets for protocol errors before it closes the connection (RUSTSEC-2024-0003). The count never falls, and
-/// includes data that was in flight when its call was rejected. hyper's 1024 would be reached by one burst of rejected calls.
+/// How many streams the server resets for protocol errors before it closes the connection
+/// (RUSTSEC-2024-0003). The count never falls, and includes data that was in flight when its call was
+/// rejected. hyper's 1024 would be reached by one burst of rejected calls.
 const LOCAL_RESETS_MAX: usize = 10_000;
 
 impl GrpcServer {
@@ -109,18 +112,19 @@ impl GrpcServer {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Limits the concurrent calls on one connection; the default is 10,000. A client delays further calls until one ends, so keep the
-    /// limit above the number of its long-lived streams. Peers use a connection for each stream.
+    /// Limits the concurrent calls on one connection; the default is 10,000. A client delays further calls
+    /// until one ends, so keep the limit above the number of its long-lived streams. Peers use a connection
+    /// for each stream.
     #[must_use]
     pub fn with_calls_per_connection_max(self, calls_max: NonZeroU32) -> Self {
         Self { calls_max, ..self }
     }
 
-    /// Exempts calls from [`client_connections_max`](GrpcConfig::client_connections_max), so that probes and admin calls work at the
-    /// limit. `is_exempt` gets a path, such as `/shop.v1.Admin/Status`.
+    /// Exempts calls from [`client_connections_max`](GrpcConfig::client_connections_max), so that probes and
+    /// admin calls work at the limit. `is_exempt` gets a path, such as `/shop.v1.Admin/Status`.
     ///
-    /// A connection that makes only such calls takes no client slot, and may be closed between them when the port is full. Beyond 16 of
-    /// them in flight, a call counts like any other.
+    /// A connection that makes only such calls takes no client slot, and may be closed between them when the
+    /// port is full. Beyond 16 of them in flight, a call counts like any other.
     #[must_use]
     pub fn with_exempt_calls(self, is_exempt: fn(&str) -> bool) -> Self {
         Self { is_exempt, ..self }
@@ -131,12 +135,13 @@ impl GrpcServer {
         self.local_addr
     }
 
-    /// Checks that the server may serve with `config`. [`serve`](Self::serve) panics where this fails, so call it first if the
-    /// address comes from an operator.
+    /// Checks that the server may serve with `config`. [`serve`](Self::serve) panics where this fails, so
+    /// call it first if the address comes from an operator.
     ///
     /// # Errors
     ///
-    /// [`BindError::Plaintext`], unless the address is loopback, TLS is required, or `config` is [`insecure`](GrpcConfig::insecure).
+    /// [`BindError::Plaintext`], unless the address is loopback, TLS is required, or `config` is
+    /// [`insecure`](GrpcConfig::insecure).
     pub fn check(&self, config: &GrpcConfig) -> Result<(), BindError> {
         let requires_tls = self.tls.as_ref().is_some_and(Tls::is_required);
         if requires_tls || config.insecure || self.local_addr.ip().to_canonical().is_loopback() {
@@ -145,8 +150,8 @@ impl GrpcServer {
         Err(BindError::Plaintext { address: self.local_addr })
     }
 
-    /// Serves `service` and the application's services in a task on the current tokio runtime. With `None`, only peers
-    /// may connect.
+    /// Serves `service` and the application's services in a task on the current tokio runtime. With `None`,
+    /// only peers may connect.
     ///
     /// # Panics
     ///
@@ -188,8 +193,8 @@ impl GrpcServer {
         self.start(&config, router, rejections, close)
     }
 
-    /// Serves only the application's services, with the limits of `config`, in a task on the current tokio runtime. Use
-    /// it to give clients a separate port.
+    /// Serves only the application's services, with the limits of `config`, in a task on the current tokio
+    /// runtime. Use it to give clients a separate port.
     ///
     /// # Panics
     ///
@@ -220,7 +225,8 @@ impl GrpcServer {
         }
         let server = builder
             .initial_stream_window_size(window)
-            // Application calls may share a connection, and one that is not being read must not block the others.
+            // Application calls may share a connection, and one that is not being read must not block the
+            // others.
             .initial_connection_window_size(window + window.min(4 << 20))
             .max_frame_size(FRAME_BYTES_MAX)
             // Unless these two are set, tonic overrides hyper's defaults with no limit.
@@ -272,8 +278,8 @@ fn incoming(listener: Listener, admission: Admission) -> impl Stream<Item = io::
 
 /// A running server. It holds the node's handle, which keeps the node alive.
 ///
-/// Dropping it stops the server without waiting for calls in flight, or for the port to close. To bind the port again,
-/// await [`shutdown`](Self::shutdown).
+/// Dropping it stops the server without waiting for calls in flight, or for the port to close. To bind the
+/// port again, await [`shutdown`](Self::shutdown).
 #[must_use = "the server stops when this is dropped"]
 pub struct Serving {
     local_addr: SocketAddr,
@@ -289,8 +295,8 @@ impl Serving {
         self.local_addr
     }
 
-    /// Closes the port, ends peer calls and drops the node's handle. Waits up to `shutdown_grace_ms` for application
-    /// calls; any that remain continue in the background.
+    /// Closes the port, ends peer calls and drops the node's handle. Waits up to `shutdown_grace_ms` for
+    /// application calls; any that remain continue in the background.
     pub async fn shutdown(mut self) {
         self.begin_shutdown();
         let stopped = async { tokio::time::timeout(self.grace, &mut self.task).await };

@@ -36,8 +36,9 @@ use crate::send::peer::Lane;
 use crate::send::routes::Routes;
 use crate::wire::{compression, versions};
 
-/// The receiving side of the transport, created by [`GrpcNetwork::service`](crate::GrpcNetwork::service). It checks
-/// each caller, decodes its messages and delivers them to the node. Cheap to clone; clones share their state.
+/// The receiving side of the transport, created by [`GrpcNetwork::service`](crate::GrpcNetwork::service). It
+/// checks each caller, decodes its messages and delivers them to the node. Cheap to clone; clones share their
+/// state.
 ///
 /// Serve it with [`GrpcServer`](crate::GrpcServer), or add it to any tonic server with
 /// [`into_server`](Self::into_server).
@@ -66,10 +67,10 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         Self { inner: Arc::new(inner), check: None, codec: PhantomData }
     }
 
-    /// Authenticates peers with `check`, for a custom server that verifies certificates itself. `check` receives the
-    /// request's extensions, where such a server stores the certificate, and the id that the caller claims. An error
-    /// rejects the call, and its text is sent to the caller. [`GrpcServer::with_tls`](crate::GrpcServer) makes this
-    /// check itself.
+    /// Authenticates peers with `check`, for a custom server that verifies certificates itself. `check`
+    /// receives the request's extensions, where such a server stores the certificate, and the id that the
+    /// caller claims. An error rejects the call, and its text is sent to the caller.
+    /// [`GrpcServer::with_tls`](crate::GrpcServer) makes this check itself.
     ///
     /// ```
     /// # use openconsensus::{PostcardCodec, EntryCodec, TypeConfig};
@@ -94,8 +95,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> GrpcService<C, K> {
         Self { check: Some(Arc::new(check)), ..self }
     }
 
-    /// Wraps the service for a tonic server, and applies the request size limit. That server must authenticate its callers: see
-    /// [`with_check`](Self::with_check).
+    /// Wraps the service for a tonic server, and applies the request size limit. That server must
+    /// authenticate its callers: see [`with_check`](Self::with_check).
     ///
     /// Peers keep their calls open indefinitely, so a graceful shutdown of that server blocks until
     /// [`close`](Self::close) is called. Keep a clone for that.
@@ -184,8 +185,8 @@ impl<C: TypeConfig> Inner<C> {
         status
     }
 
-    /// Reads the first request of a call, within the connect timeout. Rejects a plaintext call unread if TLS is
-    /// required.
+    /// Reads the first request of a call, within the connect timeout. Rejects a plaintext call unread if TLS
+    /// is required.
     async fn first_request<T>(
         &self,
         connection: &Extensions,

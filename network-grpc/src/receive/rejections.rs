@@ -6,20 +6,23 @@ use std::time::Duration;
 
 use crate::send::peer::{ErrorLog, PeerError, PeerErrorKind};
 
-/// The inbound calls that this node has rejected: they came from another cluster, were meant for another node, or
-/// failed authentication. They indicate a wrong address, cluster name or certificate. A connection without a valid
-/// certificate counts as one call, and so does each request from a leader whose entries this node cannot decode.
+/// The inbound calls that this node has rejected: they came from another cluster, were meant for another
+/// node, or failed authentication. They indicate a wrong address, cluster name or certificate. A connection
+/// without a valid certificate counts as one call, and so does each request from a leader whose entries this
+/// node cannot decode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "RejectedCalls")]
 pub struct RefusedCalls {
     /// The number of rejections since the network was created.
     pub count: u64,
-    /// The latest rejection, with the caller's address and the reason. `None` if it is more than a minute old.
+    /// The latest rejection, with the caller's address and the reason. `None` if it is more than a minute
+    /// old.
     pub last: Option<PeerError>,
     /// As `last`, among the calls of nodes that took this one for their peer. Clients never cause it.
     pub last_of_peer: Option<PeerError>,
-    /// If `last` was a handshake under this cluster's name: the id of the node that the caller wanted to reach.
+    /// If `last` was a handshake under this cluster's name: the id of the node that the caller wanted to
+    /// reach.
     pub last_recipient: Option<String>,
 }
 

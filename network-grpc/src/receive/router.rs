@@ -44,7 +44,8 @@ impl Services {
         self
     }
 
-    /// Adds the services of `other`, with their middleware. If both have a service of one name, that of `self` is served.
+    /// Adds the services of `other`, with their middleware. If both have a service of one name, that of
+    /// `self` is served.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
         self.by_name.extend(other.by_name);
@@ -57,8 +58,9 @@ impl Services {
         self.by_name.iter().map(|(name, _)| *name).filter(move |name| seen.insert(*name))
     }
 
-    /// Wraps the services added so far in middleware, which responds to each request itself or passes it to [`Next`]. Services that
-    /// are added or merged later are not wrapped. The middleware added last runs first.
+    /// Wraps the services added so far in middleware, which responds to each request itself or passes it to
+    /// [`Next`]. Services that are added or merged later are not wrapped. The middleware added last runs
+    /// first.
     ///
     /// ```
     /// use openconsensus_network_grpc::{Services, is_admin};
@@ -102,7 +104,8 @@ impl fmt::Debug for Services {
     }
 }
 
-/// The service that the middleware of [`Services::intercept`] wraps. It is a tower [`Service`] that is always ready. Cheap to clone.
+/// The service that the middleware of [`Services::intercept`] wraps. It is a tower [`Service`] that is always
+/// ready. Cheap to clone.
 #[derive(Clone)]
 pub struct Next(Handler);
 

@@ -1,5 +1,5 @@
-//! Receives a snapshot, or a part of one. Streams its chunks to the node, and verifies the length and checksum at the
-//! end.
+//! Receives a snapshot, or a part of one. Streams its chunks to the node, and verifies the length and
+//! checksum at the end.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,8 @@ use crate::proto::{InstallSnapshotRequest, SnapshotEnd, install_snapshot_request
 use crate::send::lane::describe;
 use crate::wire::compression;
 
-/// The receiving end of a transfer. It buffers nothing, so flow control slows the sender to the pace of the node.
+/// The receiving end of a transfer. It buffers nothing, so flow control slows the sender to the pace of the
+/// node.
 pub(crate) struct Incoming {
     requests: Streaming<InstallSnapshotRequest>,
     /// The length that the sender announced, if any.
@@ -60,7 +61,8 @@ impl Incoming {
         )
     }
 
-    /// The snapshot data. The stream ends with an error unless every byte has arrived and the checksum matches.
+    /// The snapshot data. The stream ends with an error unless every byte has arrived and the checksum
+    /// matches.
     pub(crate) fn into_stream(self) -> SnapshotStream {
         snapshot_stream(stream::try_unfold(self, |mut incoming| async move {
             match incoming.next().await {

@@ -8,7 +8,8 @@ use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 
 /// A TCP listener that stops listening when it is dropped.
 ///
-/// Closing the socket is not enough: a child process that another thread is spawning shares the descriptor until it executes its program.
+/// Closing the socket is not enough: a child process that another thread is spawning shares the descriptor
+/// until it executes its program.
 #[derive(Debug)]
 pub struct Listener(TcpListener);
 

@@ -1,8 +1,9 @@
 //! Handles leaders whose entries this build cannot decode.
 //!
-//! A leader never removes an entry from its own log, so a follower that cannot decode one is stuck until the term ends.
-//! If it kept responding to heartbeats, the leader would count it as healthy. The follower therefore drops all of that
-//! leader's messages for the term. If a quorum does so, it elects another leader, which discards the entry.
+//! A leader never removes an entry from its own log, so a follower that cannot decode one is stuck until the
+//! term ends. If it kept responding to heartbeats, the leader would count it as healthy. The follower
+//! therefore drops all of that leader's messages for the term. If a quorum does so, it elects another leader,
+//! which discards the entry.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -53,8 +54,9 @@ impl Undecodable {
                 messages.push(message.decode::<C, K>()?);
                 continue;
             }
-            // Decoded entries keep their bytes, and a single one would pin the whole batch. Copying takes 4 us per 32 KiB, a
-            // twentieth of the cost of receiving small entries. For a MiB it would be a tenth, so large entries are not copied.
+            // Decoded entries keep their bytes, and a single one would pin the whole batch. Copying takes 4
+            // us per 32 KiB, a twentieth of the cost of receiving small entries. For a MiB it would be a
+            // tenth, so large entries are not copied.
             let original = if LARGE_BYTES <= bytes && batch_bytes - bytes <= bytes / 8 {
                 message.clone()
             } else {
@@ -98,7 +100,8 @@ impl Undecodable {
     }
 }
 
-/// The first complete record that the codec rejects. See [`EncodedEntries`](openconsensus::wire::EncodedEntries) for the framing.
+/// The first complete record that the codec rejects. See
+/// [`EncodedEntries`](openconsensus::wire::EncodedEntries) for the framing.
 fn first_undecodable<C: TypeConfig, K: EntryCodec<C>>(mut records: Bytes) -> Option<Bytes> {
     let next = || {
         let length = (u32::from_le_bytes(*records.first_chunk()?) as usize).checked_add(4)?;

@@ -25,8 +25,8 @@ use crate::send::peer::{Lane, Link, Peer, PeerErrorKind};
 use crate::wire::codec::{Encode, RequestCodec};
 use crate::wire::compression;
 
-/// Messages are dequeued and encoded about this many bytes at a time. That amortises the cost per request, and leaves
-/// the backlog of a slow peer in the bounded queue.
+/// Messages are dequeued and encoded about this many bytes at a time. That amortises the cost per request,
+/// and leaves the backlog of a slow peer in the bounded queue.
 const DEQUEUE_BYTES: u64 = 1 << 20;
 
 /// An upper bound on the protobuf framing of a batch.
@@ -90,7 +90,8 @@ impl Encode for Frame {
     }
 }
 
-/// The requests of a call. It hides the lifetime of the box, with which the compiler cannot prove that a call is `Send`.
+/// The requests of a call. It hides the lifetime of the box, with which the compiler cannot prove that a call
+/// is `Send`.
 pub(crate) struct Requests(pub(crate) BoxStream<'static, Frame>);
 
 impl Stream for Requests {
@@ -118,8 +119,8 @@ pub(crate) fn call(
     })
 }
 
-/// The request stream of one call. The connection polls it only when flow control permits, so messages stay in the
-/// queue until they can be sent.
+/// The request stream of one call. The connection polls it only when flow control permits, so messages stay
+/// in the queue until they can be sent.
 pub(crate) struct Frames<C: TypeConfig, K> {
     peer: Arc<Peer<C>>,
     lane: Lane,
@@ -205,8 +206,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> Frames<C, K> {
     }
 }
 
-/// Splits an append of several entries. The leader sizes appends by the application's estimates, and would retransmit one that is too
-/// large for ever. A follower commits no further than the entries of a message, so both halves may carry the commit index.
+/// Splits an append of several entries. The leader sizes appends by the application's estimates, and would
+/// retransmit one that is too large for ever. A follower commits no further than the entries of a message, so
+/// both halves may carry the commit index.
 fn split_append<C: TypeConfig>(message: &Message<C>) -> Option<(Message<C>, Message<C>)> {
     let Body::Append { prev, entries, commit } = &message.body else { return None };
     let range = entries.range();

@@ -27,7 +27,8 @@ use crate::wire::compression;
 use crate::wire::handshake::LocalNode;
 use crate::wire::versions::{self, Negotiated, WIRE_VERSION};
 
-/// Sends the messages of one lane to one address of a peer, until the route is retired or the network is dropped.
+/// Sends the messages of one lane to one address of a peer, until the route is retired or the network is
+/// dropped.
 pub(crate) struct LaneTask<C: TypeConfig, K> {
     pub(crate) local: Arc<LocalNode<C>>,
     pub(crate) routes: Arc<Routes<C>>,
@@ -43,7 +44,8 @@ pub(crate) struct LaneTask<C: TypeConfig, K> {
 
 type Failure = (PeerErrorKind, String);
 
-/// A call whose handshake has succeeded. It starts sending when it receives its request stream through `frames`.
+/// A call whose handshake has succeeded. It starts sending when it receives its request stream through
+/// `frames`.
 struct Call<C: TypeConfig, K> {
     /// The address that was dialled.
     target: String,
@@ -77,7 +79,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         self.peer.link(self.lane)
     }
 
-    /// A panic of the application's connector or resolver fails one connection. No other task would take over this lane.
+    /// A panic of the application's connector or resolver fails one connection. No other task would take over
+    /// this lane.
     async fn reconnect_despite_panics(&self) {
         while let Err(panic) = AssertUnwindSafe(self.reconnect()).catch_unwind().await {
             let text = panic_message(&*panic).unwrap_or("a panic without a message");
@@ -143,8 +146,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         }
     }
 
-    /// Resolves after one keepalive interval if the last attempt failed, so that the error clears even if no message is
-    /// sent. A lane that is no longer needed drops its error instead.
+    /// Resolves after one keepalive interval if the last attempt failed, so that the error clears even if no
+    /// message is sent. A lane that is no longer needed drops its error instead.
     async fn time_to_probe(&self) {
         if self.link().has_failed() {
             sleep(self.local.config.keepalive_interval()).await;
@@ -191,7 +194,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
             reason = &mut ended => return Err(self.describe(&target, &reason)),
             replacement = self.replacement() => replacement,
         };
-        // The peer ends the call when it has read everything, so no message is lost or reordered. Keepalive bounds the wait.
+        // The peer ends the call when it has read everything, so no message is lost or reordered. Keepalive
+        // bounds the wait.
         drop(open);
         ended.await;
         Ok(replacement)
@@ -230,8 +234,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
         target.is_empty() && !self.address.is_empty()
     }
 
-    /// Opens a call within `limit`, then adapts `limit` to the measured time. With a fixed limit, a slow link might
-    /// never complete a handshake.
+    /// Opens a call within `limit`, then adapts `limit` to the measured time. With a fixed limit, a slow link
+    /// might never complete a handshake.
     async fn open_within(
         &self,
         target: &str,
@@ -314,8 +318,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> LaneTask<C, K> {
     }
 }
 
-/// Endless exponential backoff. Each delay is drawn from the upper half of its range, so that nodes that lost the same
-/// peer do not all reconnect at once. backon's jitter adds up to the base delay, so the base is half the range.
+/// Endless exponential backoff. Each delay is drawn from the upper half of its range, so that nodes that lost
+/// the same peer do not all reconnect at once. backon's jitter adds up to the base delay, so the base is half
+/// the range.
 fn reconnect_delays(config: &GrpcConfig) -> ExponentialBackoff {
     ExponentialBuilder::new()
         .with_min_delay(Duration::from_millis(config.backoff_ms_min) / 2)

@@ -30,10 +30,11 @@ pub struct PeerError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerErrorKind {
-    /// The address is invalid or does not respond. The network keeps retrying; start the peer or correct its address.
+    /// The address is invalid or does not respond. The network keeps retrying; start the peer or correct its
+    /// address.
     Unreachable,
-    /// One side rejected the other: the cluster, node id, codec or version differs, a certificate is not accepted, or
-    /// the peer cannot decode this node's entries. Correct what the text names.
+    /// One side rejected the other: the cluster, node id, codec or version differs, a certificate is not
+    /// accepted, or the peer cannot decode this node's entries. Correct what the text names.
     Refused,
     /// An established connection failed. The network reconnects.
     Broken,
@@ -57,8 +58,8 @@ impl PeerErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// The peer's address in the membership, if known. If groups use several addresses, this field and the connection
-    /// state describe the most recently used one.
+    /// The peer's address in the membership, if known. If groups use several addresses, this field and the
+    /// connection state describe the most recently used one.
     pub address: Option<String>,
     /// Whether the connection for votes, heartbeats and responses is open.
     pub urgent_connected: bool,
@@ -77,8 +78,8 @@ pub struct PeerStatus {
     pub wire_version: Option<u32>,
 }
 
-/// The two lanes to a peer. Each has its own connection, so neither flow control nor packet loss on bulk data can delay
-/// a heartbeat.
+/// The two lanes to a peer. Each has its own connection, so neither flow control nor packet loss on bulk data
+/// can delay a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Urgent,
@@ -238,7 +239,8 @@ impl<C: TypeConfig> Link<C> {
         self.negotiated.borrow().as_ref().map(|negotiated| negotiated.wire_version)
     }
 
-    /// The schema that the peer announced on the open call. Without a call it asks for one, and waits unless the last attempt failed.
+    /// The schema that the peer announced on the open call. Without a call it asks for one, and waits unless
+    /// the last attempt failed.
     pub(crate) async fn peer_schema(&self) -> Result<Schema, NetworkError> {
         let mut negotiated = self.negotiated.subscribe();
         loop {
@@ -253,8 +255,8 @@ impl<C: TypeConfig> Link<C> {
         }
     }
 
-    /// Waits for `wait`. A message from the peer ends the wait early, but not before `min`: otherwise a peer that can
-    /// send but not accept connections would be dialled for each of its messages.
+    /// Waits for `wait`. A message from the peer ends the wait early, but not before `min`: otherwise a peer
+    /// that can send but not accept connections would be dialled for each of its messages.
     pub(crate) async fn back_off(&self, wait: Duration, min: Duration) {
         self.is_backing_off.store(true, Ordering::Relaxed);
         let woken = async {
@@ -272,8 +274,8 @@ impl<C: TypeConfig> Link<C> {
         self.negotiated.send_modify(|_| ());
     }
 
-    /// Records an error while no message is waiting. It is logged only at debug level, because the peer may have left
-    /// the cluster.
+    /// Records an error while no message is waiting. It is logged only at debug level, because the peer may
+    /// have left the cluster.
     pub(crate) fn failed_while_idle(&self, kind: PeerErrorKind, text: String) {
         tracing::debug!("{text}");
         self.error_log().error = Some(PeerError { kind, text, at: SystemTime::now() });

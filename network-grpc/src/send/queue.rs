@@ -9,16 +9,17 @@ use openconsensus::{Message, TypeConfig};
 /// Which message a full queue drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WhenFull {
-    /// For votes, heartbeats and responses. Each reports current state, so a newer one is more useful than an older
-    /// one.
+    /// For votes, heartbeats and responses. Each reports current state, so a newer one is more useful than an
+    /// older one.
     DropOldest,
-    /// For appends. The follower rejects an append that follows a gap, so the queue keeps each group's contiguous prefix. The
-    /// leader retransmits the dropped suffix. A group with a larger backlog makes room for the others.
+    /// For appends. The follower rejects an append that follows a gap, so the queue keeps each group's
+    /// contiguous prefix. The leader retransmits the dropped suffix. A group with a larger backlog makes room
+    /// for the others.
     DropNewest,
 }
 
-/// A queue with one consumer: the open call, or the lane task while it waits to open one. Calls are numbered, so that a
-/// call that has ended but is still being polled cannot take the messages of its successor.
+/// A queue with one consumer: the open call, or the lane task while it waits to open one. Calls are numbered,
+/// so that a call that has ended but is still being polled cannot take the messages of its successor.
 #[derive(Debug)]
 pub(crate) struct Queue<C: TypeConfig> {
     messages_max: u64,
@@ -58,7 +59,8 @@ impl<C: TypeConfig> Queue<C> {
         }
     }
 
-    /// Returns whether `message` fits, after evicting others according to `when_full`. An empty queue accepts any message.
+    /// Returns whether `message` fits, after evicting others according to `when_full`. An empty queue accepts
+    /// any message.
     fn make_space(&self, state: &mut State<C>, message: &Message<C>) -> bool {
         let bytes = message.size_bytes();
         let fits = |state: &State<C>| {

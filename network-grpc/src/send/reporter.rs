@@ -1,4 +1,5 @@
-//! Tells the node about unreachable peers, and delivers responses from outbound calls, without keeping the node alive.
+//! Tells the node about unreachable peers, and delivers responses from outbound calls, without keeping the
+//! node alive.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -6,8 +7,8 @@ use openconsensus::{Message, Receiver, TypeConfig};
 
 /// The network's reference to the node.
 ///
-/// The node owns its network, so a strong reference would form a cycle. This is a weak reference to the receiver that
-/// the service holds. Without a service, reports are discarded.
+/// The node owns its network, so a strong reference would form a cycle. This is a weak reference to the
+/// receiver that the service holds. Without a service, reports are discarded.
 pub(crate) struct Reporter<C: TypeConfig> {
     receiver: Mutex<Option<Weak<dyn Receiver<C>>>>,
 }

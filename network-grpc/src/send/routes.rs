@@ -1,7 +1,7 @@
 //! The routes to one peer, one for each address in use.
 //!
-//! The groups of a host may name a peer host by different addresses, for example while it moves. Each address has its own
-//! connections, so that a wrong or dead one does not disturb the others.
+//! The groups of a host may name a peer host by different addresses, for example while it moves. Each address
+//! has its own connections, so that a wrong or dead one does not disturb the others.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -73,7 +73,8 @@ impl<C: TypeConfig> Routes<C> {
         peer
     }
 
-    /// Closes all routes, unless one is connected or needed, or an inbound call or a sender holds them. Returns whether it did.
+    /// Closes all routes, unless one is connected or needed, or an inbound call or a sender holds them.
+    /// Returns whether it did.
     pub(crate) fn close_if_unused(self: &Arc<Self>) -> bool {
         let (holders, state) = (Arc::strong_count(self), self.state());
         let links = || {
@@ -94,8 +95,8 @@ impl<C: TypeConfig> Routes<C> {
         self.state().routes.iter().any(|route| !Arc::ptr_eq(&route.peer, peer) && is_connected(route))
     }
 
-    /// Ends the backoff after a message from the peer. Does nothing if one of several routes is connected, because then
-    /// the other addresses are at fault.
+    /// Ends the backoff after a message from the peer. Does nothing if one of several routes is connected,
+    /// because then the other addresses are at fault.
     pub(crate) fn on_message_received(&self) {
         let state = self.state();
         let several = 1 < state.routes.len();

@@ -22,8 +22,8 @@ use crate::send::peer::{Lane, PeerErrorKind};
 use crate::wire::handshake::LocalNode;
 use crate::wire::{compression, versions};
 
-/// An outbound snapshot. It has its own connection, so that it uses none of the appends' flow control window and
-/// cancelling it discards all its buffered data.
+/// An outbound snapshot. It has its own connection, so that it uses none of the appends' flow control window
+/// and cancelling it discards all its buffered data.
 pub(crate) struct SnapshotTransfer<C: TypeConfig> {
     pub(crate) local: Arc<LocalNode<C>>,
     pub(crate) peer: C::NodeId,
@@ -33,7 +33,8 @@ pub(crate) struct SnapshotTransfer<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> SnapshotTransfer<C> {
-    /// Resolves with the peer's response. Dropping the future resets the call, and the peer's data stream fails.
+    /// Resolves with the peer's response. Dropping the future resets the call, and the peer's data stream
+    /// fails.
     pub(crate) async fn run<K: EntryCodec<C>>(self) -> Result<InstallSnapshotResponse, NetworkError> {
         let Self { local, peer, address, request, data } = self;
         let describe_to = |reason: String| AnyError::error(format!("node {peer} at {address}: {reason}"));
@@ -115,8 +116,8 @@ impl Connection<'_> {
         })
     }
 
-    /// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that the peer is
-    /// alive. Reports through `announcement` whether the peer can decompress.
+    /// Keeps an empty `Messages` call open on the transfer's connection. Its keepalive responses show that
+    /// the peer is alive. Reports through `announcement` whether the peer can decompress.
     async fn keep_alive(&self, announcement: oneshot::Sender<bool>) -> ! {
         let (_open, closed) = oneshot::channel::<()>();
         let request = lane::request(

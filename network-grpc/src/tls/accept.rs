@@ -21,8 +21,8 @@ use crate::receive::rejections::Rejections;
 /// The first byte of every TLS connection. Plaintext HTTP/2 starts with `P`.
 const HANDSHAKE: u8 = 22;
 
-/// An accepted connection. The first read or write drives the handshake, so a slow handshake does not block the accept
-/// loop.
+/// An accepted connection. The first read or write drives the handshake, so a slow handshake does not block
+/// the accept loop.
 pub(crate) enum Transport {
     Handshaking(BoxFuture<'static, io::Result<Self>>),
     Plain(TcpStream),
@@ -41,7 +41,8 @@ pub(crate) struct Credentials {
     access: OnceLock<Access>,
 }
 
-/// What a certificate's names allow in the application's services. They are checked in the handshake, so that no call parses it.
+/// What a certificate's names allow in the application's services. They are checked in the handshake, so that
+/// no call parses it.
 struct Access {
     as_client: Result<(), String>,
     is_admin: bool,
@@ -124,7 +125,8 @@ impl Credentials {
         }
     }
 
-    /// Rejects a caller whose certificate does not name node `id` of this cluster, or any node if they share an identity.
+    /// Rejects a caller whose certificate does not name node `id` of this cluster, or any node if they share
+    /// an identity.
     pub(crate) fn check_node(&self, id: &str) -> Result<(), Status> {
         self.check_encrypted()?;
         let (Some(tls), Some(chain)) = (&self.tls, self.chain.get()) else { return Ok(()) };

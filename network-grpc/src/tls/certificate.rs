@@ -12,7 +12,8 @@ pub(super) const CRL_SIGN: u8 = 0x02;
 /// The holder of a certificate, and its expiry.
 #[derive(Clone, Debug)]
 pub struct CertificateSummary {
-    /// The subject and the public key, as they follow each other in the certificate, without the subject's tag and length.
+    /// The subject and the public key, as they follow each other in the certificate, without the subject's
+    /// tag and length.
     pub subject_and_key: Vec<u8>,
     /// In seconds since the Unix epoch.
     pub not_after: u64,

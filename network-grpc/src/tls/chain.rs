@@ -1,7 +1,7 @@
 //! The checks of a certificate chain that OpenSSL makes and rustls omits.
 //!
-//! rustls trusts the key of every certificate in the CA file, even of one that is expired, revoked or no CA, and it ignores key usage.
-//! These checks run after those of rustls, so they can only reject more.
+//! rustls trusts the key of every certificate in the CA file, even of one that is expired, revoked or no CA,
+//! and it ignores key usage. These checks run after those of rustls, so they can only reject more.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -149,13 +149,15 @@ impl CaSet {
         Ok(())
     }
 
-    /// The CA file is trusted, so a CRL counts whatever its scope, and even if its issuer's certificate is absent.
+    /// The CA file is trusted, so a CRL counts whatever its scope, and even if its issuer's certificate is
+    /// absent.
     fn is_revoked(&self, certificate: &Certificate) -> bool {
         let mut crls = self.crls.iter().filter(|crl| crl.issuer() == certificate.issuer);
         crls.any(|crl| !matches!(crl.find_serial(&certificate.serial), Ok(None)))
     }
 
-    /// When the first CA above `leaf` expires, taking the latest renewal of each. `None` if its issuer is unknown.
+    /// When the first CA above `leaf` expires, taking the latest renewal of each. `None` if its issuer is
+    /// unknown.
     pub(super) fn expiry(&self, leaf: &Certificate, presented: &[Certificate]) -> Option<u64> {
         let intermediates = presented.iter().filter(|ca| !ca.names_as_issuer(ca)).chain(&self.intermediates);
         let all: Vec<_> = intermediates.chain(&self.roots).collect();

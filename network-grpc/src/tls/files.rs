@@ -164,8 +164,8 @@ fn configs(
     Ok((client, server))
 }
 
-/// The process's default provider, or else ring, which needs only a C compiler to build. ring has no post-quantum key
-/// exchange, so an application that needs one installs `aws-lc-rs` as the default.
+/// The process's default provider, or else ring, which needs only a C compiler to build. ring has no
+/// post-quantum key exchange, so an application that needs one installs `aws-lc-rs` as the default.
 #[allow(deprecated, reason = "deprecated only for its lack of post-quantum key exchange")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()))

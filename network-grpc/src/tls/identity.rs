@@ -40,7 +40,8 @@ impl Identity {
             .collect()
     }
 
-    /// Fails if peers will reject it. An unknown issuer passes, because their CA files may differ from the local one.
+    /// Fails if peers will reject it. An unknown issuer passes, because their CA files may differ from the
+    /// local one.
     pub(super) fn check(&self, trust: &Trust, side: Side) -> Result<(), String> {
         match trust.verify(&self.chain(), side, UnixTime::now()) {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Ok(()),

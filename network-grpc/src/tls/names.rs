@@ -16,9 +16,9 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 /// assert_eq!(Subject::Client.dns_name("orders").unwrap(), "client.orders.openconsensus");
 /// ```
 ///
-/// A node's certificate needs both node names, and the client name too if it is also used for client calls. If it has an
-/// extended key usage, that must allow both server and client authentication. With a
-/// [shared node identity](crate::Tls::with_shared_node_identity), it needs no name with an id.
+/// A node's certificate needs both node names, and the client name too if it is also used for client calls.
+/// If it has an extended key usage, that must allow both server and client authentication. With a [shared
+/// node identity](crate::Tls::with_shared_node_identity), it needs no name with an id.
 ///
 /// Admins have [a name of their own](admin_dns_name).
 #[doc(alias = "SAN")]
@@ -52,8 +52,8 @@ impl Subject<'_> {
     }
 }
 
-/// The DNS name in an admin's certificate. Its holder is admitted as a client, and passes [`is_admin`](crate::is_admin). It is never
-/// accepted as a peer.
+/// The DNS name in an admin's certificate. Its holder is admitted as a client, and passes
+/// [`is_admin`](crate::is_admin). It is never accepted as a peer.
 ///
 /// ```
 /// use openconsensus_network_grpc::admin_dns_name;
@@ -75,7 +75,8 @@ fn role_name(role: &str, cluster: &str) -> Result<String, String> {
     Ok(name)
 }
 
-/// Checks that a certificate names `subject`. An admin is a client too. The error lists the names that it has instead.
+/// Checks that a certificate names `subject`. An admin is a client too. The error lists the names that it has
+/// instead.
 pub(super) fn check_certificate(
     certificate: &CertificateDer<'_>,
     subject: Subject<'_>,
@@ -103,8 +104,8 @@ fn check_name(certificate: &CertificateDer<'_>, name: String) -> Result<(), Stri
         .map_err(|error| error.to_string())
 }
 
-/// Checks a DNS label. DNS names ignore case and dots separate labels, so uppercase letters or dots could give two
-/// clusters or two nodes the same name.
+/// Checks a DNS label. DNS names ignore case and dots separate labels, so uppercase letters or dots could
+/// give two clusters or two nodes the same name.
 pub(super) fn check_label(what: &str, text: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !text.is_empty() && text.len() <= 50 && text.chars().all(is_allowed) {

@@ -1,7 +1,8 @@
 //! Splits a file into PEM blocks and DER objects.
 //!
-//! PEM readers skip what they do not recognise, and a skipped CRL leaves a revoked certificate valid. This one skips only
-//! whitespace, byte order marks and explanatory text (RFC 7468, section 5.2). Decoding is left to rustls.
+//! PEM readers skip what they do not recognise, and a skipped CRL leaves a revoked certificate valid. This
+//! one skips only whitespace, byte order marks and explanatory text (RFC 7468, section 5.2). Decoding is left
+//! to rustls.
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;

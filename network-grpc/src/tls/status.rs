@@ -13,11 +13,11 @@ pub struct TlsStatus {
     pub certificate_expires: SystemTime,
     /// When the first CA certificate of its chain expires. `None` if no file contains its issuer.
     pub ca_expires: Option<SystemTime>,
-    /// Why new connections fail: the certificate or its CA is expired or revoked, for example, or the CA file is invalid. A node
-    /// with this error is not ready.
+    /// Why new connections fail: the certificate or its CA is expired or revoked, for example, or the CA file
+    /// is invalid. A node with this error is not ready.
     pub error: Option<String>,
-    /// Why a changed file was rejected. Its previous version stays in use, but only in memory: fix the file before a
-    /// restart.
+    /// Why a changed file was rejected. Its previous version stays in use, but only in memory: fix the file
+    /// before a restart.
     pub reload_error: Option<String>,
 }
 

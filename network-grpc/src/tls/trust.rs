@@ -19,7 +19,8 @@ use super::sections::{self, CERTIFICATE, CRL};
 
 /// Accepts a certificate chain that leads to a CA and that no CRL revokes.
 ///
-/// webpki consults only the first CRL of an issuer, so each CRL has its own verifier and all of them must accept.
+/// webpki consults only the first CRL of an issuer, so each CRL has its own verifier and all of them must
+/// accept.
 #[derive(Debug)]
 pub(super) struct Trust {
     without_crl: Verifiers,

@@ -1,7 +1,7 @@
 //! Compresses requests with zstd.
 //!
-//! A node that can decompress announces it in its response to a `Messages` call. A sender that compresses a snapshot announces it in the
-//! request, and every chunk is then one zstd frame.
+//! A node that can decompress announces it in its response to a `Messages` call. A sender that compresses a
+//! snapshot announces it in the request, and every chunk is then one zstd frame.
 
 use bytes::Bytes;
 use tonic::metadata::MetadataMap;
@@ -9,7 +9,8 @@ use tonic::metadata::MetadataMap;
 const KEY: &str = "openconsensus-compression";
 const NAME: &str = "zstd";
 
-/// The limit on the original size of a frame. Frames are processed on executor threads, so this also bounds the delay of other tasks.
+/// The limit on the original size of a frame. Frames are processed on executor threads, so this also bounds
+/// the delay of other tasks.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
 
 pub(crate) fn announce(metadata: &mut MetadataMap) {

@@ -71,7 +71,8 @@ impl<C: TypeConfig> LocalNode<C> {
         endpoint::connect(&self.config, self.connector.clone(), peer.to_string(), address).await
     }
 
-    /// A `Hello` for `recipient`. Each has a new `sender_process`, and a call replaces only calls with the same value.
+    /// A `Hello` for `recipient`. Each has a new `sender_process`, and a call replaces only calls with the
+    /// same value.
     pub(crate) fn hello(&self, recipient: C::NodeId) -> proto::Hello {
         proto::Hello {
             wire_version: WIRE_VERSION,
@@ -84,8 +85,8 @@ impl<C: TypeConfig> LocalNode<C> {
         }
     }
 
-    /// Validates a peer's `Hello`, also against its certificate, and returns its id. An error names the received and
-    /// the expected value.
+    /// Validates a peer's `Hello`, also against its certificate, and returns its id. An error names the
+    /// received and the expected value.
     pub(crate) fn check<K: EntryCodec<C>>(
         &self,
         hello: Option<proto::Hello>,
@@ -114,8 +115,8 @@ impl<C: TypeConfig> LocalNode<C> {
         Ok(id)
     }
 
-    /// Checks the version first, because it defines the other fields. Checks the cluster before the recipient, because
-    /// ids are unique only within a cluster.
+    /// Checks the version first, because it defines the other fields. Checks the cluster before the
+    /// recipient, because ids are unique only within a cluster.
     fn check_compatible(&self, hello: &proto::Hello, metadata: &MetadataMap) -> Result<(), String> {
         versions::negotiate(&C::SCHEMA, metadata, hello.wire_version)?;
         if hello.cluster != self.config.cluster {

@@ -30,7 +30,8 @@ pub(crate) fn announce(schema: &Schema, metadata: &mut MetadataMap) {
     }
 }
 
-/// Compares a peer's announcement with this node's versions. A peer that announces nothing speaks only `hello_version`.
+/// Compares a peer's announcement with this node's versions. A peer that announces nothing speaks only
+/// `hello_version`.
 pub(crate) fn negotiate(
     schema: &Schema,
     metadata: &MetadataMap,

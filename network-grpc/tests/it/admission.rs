@@ -52,8 +52,8 @@ fn count_resets(sent: &[u8]) -> usize {
     count
 }
 
-/// While a node is paused, more than HTTP/2's default of 20 calls on a shared connection may time out. Closing the
-/// connection for that would also fail the calls that still wait.
+/// While a node is paused, more than HTTP/2's default of 20 calls on a shared connection may time out.
+/// Closing the connection for that would also fail the calls that still wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_call_survives_many_cancelled_calls() {
     const CANCELLED: usize = 60;
@@ -72,8 +72,8 @@ async fn pending_call_survives_many_cancelled_calls() {
     };
     let mut pending = std::pin::pin!(tokio::time::timeout(DEADLINE, tokio::spawn(call())));
     let response = loop {
-        // On a busy machine a call may be cancelled before it is sent, so repeat until the proxy has seen enough
-        // resets.
+        // On a busy machine a call may be cancelled before it is sent, so repeat until the proxy has seen
+        // enough resets.
         let cancelled = (0..CANCELLED).map(|_| tokio::time::timeout(Duration::from_millis(50), call()));
         tokio::select! {
             response = &mut pending => break response.expect("a response in time").unwrap(),
@@ -91,7 +91,8 @@ async fn connection_without_calls_is_closed() {
     until_closed(&mut idle).await;
 }
 
-/// Idle connections may arrive faster than they time out. Evicting the oldest one lets a peer connect without waiting.
+/// Idle connections may arrive faster than they time out. Evicting the oldest one lets a peer connect without
+/// waiting.
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_evicts_oldest_idle_connection() {
     let no_timeout = GrpcConfig { client_connections_max: 1, keepalive_timeout_ms: 3_600_000, ..config() };
@@ -106,8 +107,8 @@ async fn peer_evicts_oldest_idle_connection() {
     until_closed(&mut idle[0]).await;
 }
 
-/// With separate ports for peers and clients, granting the client limit on both would let idle connections take twice
-/// the file descriptors that were budgeted.
+/// With separate ports for peers and clients, granting the client limit on both would let idle connections
+/// take twice the file descriptors that were budgeted.
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_only_port_has_no_client_slots() {
     let no_timeout = GrpcConfig { keepalive_timeout_ms: 3_600_000, ..config() };
@@ -151,7 +152,8 @@ async fn client_limit_does_not_apply_to_peers() {
     }
 }
 
-/// Every client probes, so those that are rejected make exempt calls too. They must not keep the slots that others need for theirs.
+/// Every client probes, so those that are rejected make exempt calls too. They must not keep the slots that
+/// others need for theirs.
 #[tokio::test(flavor = "multi_thread")]
 async fn exempt_calls_take_no_client_slot_and_work_at_the_limit() {
     const PROBE: &str = "/shop.v1.Shop/Probe";

@@ -221,7 +221,8 @@ async fn node_stops_with_last_handle() {
     drop(network);
 }
 
-/// After their restart the members no longer know the removed node's address, so they respond on its inbound route.
+/// After their restart the members no longer know the removed node's address, so they respond on its inbound
+/// route.
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_members_notify_node_removed_while_down() {
     let mut nodes = start_three_nodes(&config()).await;
@@ -255,7 +256,8 @@ async fn restarted_members_notify_node_removed_while_down() {
     write(&nodes, &put(1, 10)).await;
 }
 
-/// If every attempt started over, a large snapshot would never arrive over a link that fails every few minutes.
+/// If every attempt started over, a large snapshot would never arrive over a link that fails every few
+/// minutes.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_resumes_after_connection_breaks() {
     const MIB: u64 = 1 << 20;

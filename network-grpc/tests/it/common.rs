@@ -183,7 +183,8 @@ impl Recorder {
         }
         let received = self.received.clone();
         let gate = self.chunk_gate.clone();
-        // Reads in a separate task, like the driver, so it must detect a failed transfer from the stream alone.
+        // Reads in a separate task, like the driver, so it must detect a failed transfer from the stream
+        // alone.
         let task = tokio::spawn(async move {
             let mut bytes = Vec::new();
             let result = loop {

@@ -1,4 +1,5 @@
-//! What the crate assumes of tonic, hyper and h2 about the end of calls, connections and ports. Some of their releases fail these tests.
+//! What the crate assumes of tonic, hyper and h2 about the end of calls, connections and ports. Some of their
+//! releases fail these tests.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

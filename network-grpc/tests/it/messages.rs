@@ -1,4 +1,5 @@
-//! Messages between nodes: limits, reconnection and addresses. The conformance suite checks ordering and lanes.
+//! Messages between nodes: limits, reconnection and addresses. The conformance suite checks ordering and
+//! lanes.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ async fn stalled_receiver_bounds_memory_on_both_sides() {
     a.send(&b, vec![append(1, 10)]);
     eventually("a connection", || a.network.peers()[&2].bulk_connected).await;
     let (messages, bytes) = (2000, 16 << 10);
-    // The bytes that are neither queued nor dropped: one batch being packed and one being sent, the flow control
-    // window, and on the receiver one request being read and one being delivered.
+    // The bytes that are neither queued nor dropped: one batch being packed and one being sent, the flow
+    // control window, and on the receiver one request being read and one being delivered.
     let bound = 4 * limits.message_bytes_max + 2 * window;
     let in_flight = |sent: u64| {
         let peer = a.network.peers().remove(&2).unwrap();
@@ -97,8 +98,8 @@ async fn message_from_peer_ends_backoff() {
     let address = free_address();
     let limits = GrpcConfig { backoff_ms_min: 1, backoff_ms_max: 600_000, ..config() };
     let a = Node::start_with(1, limits, Recorder::default(), "127.0.0.1:0").await;
-    // The delay doubles from 1 ms, so after twenty failures it is minutes long. Messages from the peer must cut this
-    // delay short, and all the earlier ones.
+    // The delay doubles from 1 ms, so after twenty failures it is minutes long. Messages from the peer must
+    // cut this delay short, and all the earlier ones.
     let elsewhere = Node::start(2).await;
     let has_failed_often = || {
         elsewhere.send(&a, vec![heartbeat(1)]);
@@ -130,7 +131,8 @@ async fn message_without_address_takes_inbound_route() {
     assert_eq!(fresh.network.peers()[&1].address, None);
 }
 
-/// If calls were keyed by id alone, the member and a node of another cluster would keep replacing each other's calls.
+/// If calls were keyed by id alone, the member and a node of another cluster would keep replacing each
+/// other's calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_node_with_member_id_does_not_disturb_member() {
     let (member, foreign, node) = (Node::start(1).await, Node::start(1).await, Node::start(2).await);
@@ -217,7 +219,8 @@ async fn unresponsive_peer_times_out() {
     assert!(error.text.contains("no response within 150 ms (connect_timeout_ms is 50)"), "{error}");
 }
 
-/// If the handshake always takes a little longer than the timeout, a fixed timeout would never let the peer connect.
+/// If the handshake always takes a little longer than the timeout, a fixed timeout would never let the peer
+/// connect.
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_timeout_grows_for_slow_handshake() {
     let limits = GrpcConfig { connect_timeout_ms: 200, ..config() };

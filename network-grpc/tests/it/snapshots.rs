@@ -1,5 +1,5 @@
-//! Snapshot transfers that are interrupted, corrupt or stalled. The conformance suite checks complete and rejected
-//! ones.
+//! Snapshot transfers that are interrupted, corrupt or stalled. The conformance suite checks complete and
+//! rejected ones.
 
 use std::{assert_matches, io};
 

@@ -226,7 +226,8 @@ async fn missing_client_certificate_is_reported_on_both_sides() {
     assert!(recorded.contains("the peer sent no certificate: it needs one from a CA in"), "{recorded}");
 }
 
-/// The address of node 2 leads to another node. The TLS handshake must detect that before any request is sent.
+/// The address of node 2 leads to another node. The TLS handshake must detect that before any request is
+/// sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_node_fails_tls_handshake() {
     let issuer = TestCa::new();
@@ -242,8 +243,9 @@ async fn wrong_node_fails_tls_handshake() {
     }
 }
 
-/// Rotates all certificates to a new CA, file by file, while messages flow. The sender replaces its connections twice a
-/// second. The receiver keeps the default age, because on a busy machine the sender may be late.
+/// Rotates all certificates to a new CA, file by file, while messages flow. The sender replaces its
+/// connections twice a second. The receiver keeps the default age, because on a busy machine the sender may
+/// be late.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
 async fn ca_rotation_loses_no_message() {
@@ -254,7 +256,8 @@ async fn ca_rotation_loses_no_message() {
     let send = |round| one.network.send(2, Some(&tunnel.address), vec![heartbeat(round)]);
     let mut sent = 0;
     let mut stage = async |what: &str| {
-        // The next connection may have read the previous files. The third is dialled after the second has replaced it.
+        // The next connection may have read the previous files. The third is dialled after the second has
+        // replaced it.
         let (attempts, deadline) = (tunnel.attempts() + 3, tokio::time::Instant::now() + DEADLINE);
         while tunnel.attempts() < attempts {
             assert!(tokio::time::Instant::now() < deadline, "no new connections with {what}");
@@ -317,7 +320,8 @@ async fn snapshot_outlasts_connection_age() {
     assert_eq!(sent.unwrap().installed, Some(50));
 }
 
-/// While a running cluster migrates to TLS, nodes with optional TLS must exchange messages with plaintext nodes.
+/// While a running cluster migrates to TLS, nodes with optional TLS must exchange messages with plaintext
+/// nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn optional_tls_interoperates_with_plaintext_and_strict_nodes() {
     let issuer = TestCa::new();

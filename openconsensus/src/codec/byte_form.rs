@@ -17,8 +17,9 @@ use crate::types::{Entry, HardState, LogId, Membership, MembershipAt, TypeConfig
 
 /// A lossless, versioned and checksummed encoding of everything that a store or transport carries.
 ///
-/// The codec `K` encodes the commands, node ids and nodes within a value, and the library encodes the rest, including the fields that
-/// later releases add. No type needs serde. Session rows are bytes already, and a `Schema` travels as text.
+/// The codec `K` encodes the commands, node ids and nodes within a value, and the library encodes the rest,
+/// including the fields that later releases add. No type needs serde. Session rows are bytes already, and a
+/// `Schema` travels as text.
 ///
 /// ```
 /// # use openconsensus::*;
@@ -30,10 +31,14 @@ use crate::types::{Entry, HardState, LogId, Membership, MembershipAt, TypeConfig
 ///
 /// Each value starts with six bytes: a CRC-32, a version and its type.
 ///
-/// * A value does not delimit itself. On a stream, send its length first, and limit the length that you accept.
-/// * A value does not name its codec. If two programs may differ in that, store or exchange [`EntryCodec::NAME`].
-/// * `Entries` and messages share one encoding of each batch among the disk and all peers. A single `Entry` is encoded on every call.
-/// * `LogId` and `InstallSnapshotResponse` have no type parameter. With a supplied codec, write `ByteForm::<App>::to_bytes::<K>(&id)`.
+/// * A value does not delimit itself. On a stream, send its length first, and limit the length that you
+///   accept.
+/// * A value does not name its codec. If two programs may differ in that, store or exchange
+///   [`EntryCodec::NAME`].
+/// * `Entries` and messages share one encoding of each batch among the disk and all peers. A single `Entry`
+///   is encoded on every call.
+/// * `LogId` and `InstallSnapshotResponse` have no type parameter. With a supplied codec, write
+///   `ByteForm::<App>::to_bytes::<K>(&id)`.
 /// * The cause inside a `Fatal` error keeps only its text.
 ///
 /// The trait is sealed.
@@ -42,17 +47,20 @@ pub trait ByteForm<C: TypeConfig>: Sized + sealed::Sealed<C> {
     ///
     /// # Errors
     ///
-    /// [`InvalidInput`](io::ErrorKind::InvalidInput) if `K` fails, or an entry exceeds 4 GiB or has the index 0 or `u64::MAX`.
+    /// [`InvalidInput`](io::ErrorKind::InvalidInput) if `K` fails, or an entry exceeds 4 GiB or has the index
+    /// 0 or `u64::MAX`.
     fn to_bytes<K: EntryCodec<C>>(&self) -> io::Result<Vec<u8>>;
 
-    /// Decodes the value that fills `bytes`. It never panics, and allocates in proportion to the input's size, provided that `K` does too.
+    /// Decodes the value that fills `bytes`. It never panics, and allocates in proportion to the input's
+    /// size, provided that `K` does too.
     ///
     /// # Errors
     ///
     /// The kinds are those that the storage traits require:
     ///
     /// * [`InvalidData`](io::ErrorKind::InvalidData): the bytes are corrupt or truncated.
-    /// * [`Unsupported`](io::ErrorKind::Unsupported): they are intact, but of another version or type, or `K` rejects them.
+    /// * [`Unsupported`](io::ErrorKind::Unsupported): they are intact, but of another version or type, or `K`
+    ///   rejects them.
     fn from_bytes<K: EntryCodec<C>>(bytes: impl Into<Bytes>) -> io::Result<Self>;
 }
 

@@ -1,8 +1,8 @@
 //! Decoding with a nesting limit.
 //!
-//! A recursive type, such as a batch of commands that may contain batches, is decoded recursively, so crafted input
-//! could overflow the stack and abort the process. This module wraps a serde deserializer and every visitor, seed and
-//! accessor that it uses, and counts the levels.
+//! A recursive type, such as a batch of commands that may contain batches, is decoded recursively, so crafted
+//! input could overflow the stack and abort the process. This module wraps a serde deserializer and every
+//! visitor, seed and accessor that it uses, and counts the levels.
 
 use std::fmt;
 
@@ -55,8 +55,9 @@ impl<'a, T> Limited<'a, T> {
     }
 }
 
-/// The error that the decoded type sees. Postcard's own error is one byte, so in a `Result` it shares a word with the value, and each `?`
-/// copies the value in unaligned pieces. Aligning the error saves a seventh of the time to decode a list of small structs.
+/// The error that the decoded type sees. Postcard's own error is one byte, so in a `Result` it shares a word
+/// with the value, and each `?` copies the value in unaligned pieces. Aligning the error saves a seventh of
+/// the time to decode a list of small structs.
 #[derive(Debug)]
 #[repr(align(8))]
 struct Aligned<E>(E);
@@ -90,7 +91,8 @@ impl<E: Error> Error for Aligned<E> {
     }
 }
 
-/// serde quotes an unexpected value, as in `invalid type: string "a", expected u64`. That is the user's data, and nodes log the error.
+/// serde quotes an unexpected value, as in `invalid type: string "a", expected u64`. That is the user's data,
+/// and nodes log the error.
 fn without_value(found: Unexpected<'_>) -> Unexpected<'_> {
     Unexpected::Other(match found {
         Unexpected::Bool(_) => "boolean",

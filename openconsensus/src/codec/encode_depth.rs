@@ -1,4 +1,5 @@
-//! Encoding with a limit on how deep values may be nested, so that a recursive value fails instead of overflowing the stack.
+//! Encoding with a limit on how deep values may be nested, so that a recursive value fails instead of
+//! overflowing the stack.
 
 use serde::ser::{self, Error, Serialize, Serializer};
 
@@ -6,7 +7,8 @@ use super::depth::TOO_DEEP;
 use super::equivalence::{collect_bytes, is_byte};
 use super::notes::Notes;
 
-/// The least limit of the supplied codecs. It is above the decoder's, which does not count `Some` and newtypes in buffered content.
+/// The least limit of the supplied codecs. It is above the decoder's, which does not count `Some` and
+/// newtypes in buffered content.
 pub(super) const LEVELS_MAX: u32 = 512;
 
 /// Wraps a value so that it serializes only if its parts are nested at most `levels` deep.
@@ -17,7 +19,8 @@ where
     Limited { inner: value, levels, somes: 0, notes }
 }
 
-/// Most writes are a marker or a small number. Without LTO, `extend_from_slice` calls `memcpy` even for those.
+/// Most writes are a marker or a small number. Without LTO, `extend_from_slice` calls `memcpy` even for
+/// those.
 #[inline(always)]
 pub(super) fn extend(out: &mut Vec<u8>, bytes: &[u8]) {
     match *bytes {
@@ -147,7 +150,8 @@ impl<'a, S: Serializer> Serializer for Limited<'a, S> {
         let mut elements = elements.into_iter();
         let (least, most) = elements.size_hint();
         let length = most.filter(|most| *most == least);
-        // Of the two formats, only postcard is not human-readable. It writes a sequence of bytes exactly as a byte string.
+        // Of the two formats, only postcard is not human-readable. It writes a sequence of bytes exactly as a
+        // byte string.
         if is_byte::<I::Item>() && !self.is_human_readable() && length.is_some() && 0 < self.levels {
             return self.inner.serialize_bytes(&collect_bytes(elements));
         }

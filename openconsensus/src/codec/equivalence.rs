@@ -1,7 +1,7 @@
 //! Compares two values by what they serialize, so that commands need no `PartialEq`.
 //!
-//! Comparing their encodings would not do. A format may write the same bytes for different values, such as `None` and `Some(None)`,
-//! and different bytes for equal ones, such as two hash maps.
+//! Comparing their encodings would not do. A format may write the same bytes for different values, such as
+//! `None` and `Some(None)`, and different bytes for equal ones, such as two hash maps.
 
 mod digest;
 #[cfg(feature = "msgpack")]
@@ -22,8 +22,9 @@ use sinks::{Byte, Canonical, Sink};
 /// How much of a value an error shows.
 const SHOWN_CHARS_MAX: usize = 200;
 
-/// Fails unless both values serialize the same variants, fields and scalars. The order within maps and sequences is ignored, because
-/// hash sets serialize as sequences. Each command passes through here, so equal [digests](Digest) count as proof.
+/// Fails unless both values serialize the same variants, fields and scalars. The order within maps and
+/// sequences is ignored, because hash sets serialize as sequences. Each command passes through here, so equal
+/// [digests](Digest) count as proof.
 pub(super) fn check<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<(), CodecError> {
     if are_equivalent(original, decoded)? {
         return Ok(());
@@ -42,7 +43,8 @@ pub(super) fn check_response<T: Serialize + Debug>(original: &T, decoded: &T) ->
 
 #[inline]
 fn are_equivalent<T: Serialize + Debug>(original: &T, decoded: &T) -> Result<bool, CodecError> {
-    // Untagged variants of the same shape serialize alike. `Debug` tells them apart, and equates the variants of a `Cow`.
+    // Untagged variants of the same shape serialize alike. `Debug` tells them apart, and equates the variants
+    // of a `Cow`.
     let is_same_variant =
         discriminant(original) == discriminant(decoded) || shown(original) == shown(decoded);
     Ok(is_same_variant && (have_one_digest(original, decoded)? || sort_alike(original, decoded)?))
@@ -65,7 +67,8 @@ fn sort_alike<T: Serialize>(left: &T, right: &T) -> Result<bool, CodecError> {
     Ok(trace(left, Canonical::default())? == trace(right, Canonical::default())?)
 }
 
-/// Whether these are the elements of a plain `Vec<u8>`, which serde visits one by one. Only the name reveals that type.
+/// Whether these are the elements of a plain `Vec<u8>`, which serde visits one by one. Only the name reveals
+/// that type.
 #[inline(always)]
 pub(super) fn is_byte<T>() -> bool {
     type_name::<T>() == type_name::<&u8>()

@@ -1,9 +1,10 @@
 //! Finds a field of a MessagePack value that its type did not read.
 //!
-//! serde ignores unknown fields, so a replica would diverge and a state would lose data. The decoded value is encoded again, and both
-//! encodings are compared by path and name. A field that is missing from the second was dropped, unless the type read it under an alias
-//! or converted it. Outside `tag`, `untagged` and `flatten`, the deserializer has seen which. Inside, serde does not tell it, so the
-//! value is replaced with a probe and decoded once more: a type that reads the field fails or returns something else.
+//! serde ignores unknown fields, so a replica would diverge and a state would lose data. The decoded value is
+//! encoded again, and both encodings are compared by path and name. A field that is missing from the second
+//! was dropped, unless the type read it under an alias or converted it. Outside `tag`, `untagged` and
+//! `flatten`, the deserializer has seen which. Inside, serde does not tell it, so the value is replaced with
+//! a probe and decoded once more: a type that reads the field fails or returns something else.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ pub(super) const PROBE_TEXT: &str = "\0probe";
 /// The same, but `RemovedField` accepts it.
 const SECOND_PROBE: &[u8] = b"\x93\xa6\0other\xc3\xc0";
 
-/// A probe decodes the whole value, which may have a million fields of one name. Up to this size, it is cheap.
+/// A probe decodes the whole value, which may have a million fields of one name. Up to this size, it is
+/// cheap.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// In a small value, this many fields of each name are always probed.
 const PROBES_PER_NAME: usize = 8;
@@ -31,8 +33,8 @@ const NAMES_MAX: usize = 1024;
 /// Decodes bytes as the type, and encodes the result. `None` if that fails.
 pub(super) type Recode<'a> = &'a dyn Fn(&[u8]) -> Option<Vec<u8>>;
 
-/// The name of a field of `stored` that was dropped, and that `unknown` does not allow to drop. `kept` is the encoding of the value
-/// that was decoded from `stored`, with `notes`.
+/// The name of a field of `stored` that was dropped, and that `unknown` does not allow to drop. `kept` is the
+/// encoding of the value that was decoded from `stored`, with `notes`.
 pub(super) fn find_dropped(
     stored: Raw<'_>,
     kept: Raw<'_>,
@@ -87,9 +89,11 @@ struct Walk<'a> {
     /// What the type may drop, and what the walk has let pass for that reason.
     droppable: Droppable,
     dropped: Droppable,
-    /// What is safe to drop, given the defaults that the type has filled in. One of them may be a dropped field under its new name.
+    /// What is safe to drop, given the defaults that the type has filled in. One of them may be a dropped
+    /// field under its new name.
     safe: Droppable,
-    /// The shapes in which each name was probed. A name whose value reappears under another name counts separately.
+    /// The shapes in which each name was probed. A name whose value reappears under another name counts
+    /// separately.
     probed: BTreeMap<(Raw<'a>, bool), Vec<(u64, Fate)>>,
     /// How many more times each key occurs in `stored` than in `kept`.
     surplus: Option<BTreeMap<Raw<'a>, isize>>,
@@ -178,7 +182,8 @@ impl<'a> Walk<'a> {
         self.stored.0.len() <= SMALL_BYTES_MAX
     }
 
-    /// Below an alias or a conversion the paths differ, so every key looks missing, even those of a large map.
+    /// Below an alias or a conversion the paths differ, so every key looks missing, even those of a large
+    /// map.
     fn is_worth_a_probe(&mut self, key: Raw<'a>, reappears: bool) -> bool {
         let is_cheap = self.is_small() || !self.probed.contains_key(&(key, reappears));
         (is_cheap && self.probed.len() < NAMES_WITHOUT_PATH) || self.has_surplus(key)

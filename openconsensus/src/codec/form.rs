@@ -1,10 +1,12 @@
 //! The encoding behind [`ByteForm`](crate::ByteForm): its header, its primitives, and memberships.
 //!
-//! A value is the CRC-32 of the rest (4 bytes, little-endian), the version (1 byte), a [`Kind`] (1 byte), and its fields. The fields
-//! follow [postcard's wire format](https://postcard.jamesmunns.com/wire-format). A node id or node is a byte string that holds the
-//! codec's output. The postcard crate cannot do this, because it needs serde for the application's types.
+//! A value is the CRC-32 of the rest (4 bytes, little-endian), the version (1 byte), a [`Kind`] (1 byte), and
+//! its fields. The fields follow [postcard's wire format](https://postcard.jamesmunns.com/wire-format). A
+//! node id or node is a byte string that holds the codec's output. The postcard crate cannot do this, because
+//! it needs serde for the application's types.
 //!
-//! A reader of a value that is only sent between nodes ignores bytes after the fields that it knows, so that a later release can add some.
+//! A reader of a value that is only sent between nodes ignores bytes after the fields that it knows, so that
+//! a later release can add some.
 //!
 //! Decoding allocates only for what it has read, never for an announced length. No type is recursive.
 
@@ -53,7 +55,8 @@ const SMALL_VALUE_BYTES: usize = 128;
 const COMBINED_BYTES_MIN: usize = 16 << 10;
 
 impl Kind {
-    /// Whether a node sends it unasked. The responses have kept their version, so that any caller can read why it is rejected.
+    /// Whether a node sends it unasked. The responses have kept their version, so that any caller can read
+    /// why it is rejected.
     fn is_request(self) -> bool {
         matches!(self, Self::Message | Self::Messages | Self::InstallSnapshot | Self::Request)
     }
@@ -93,8 +96,8 @@ impl Kind {
         self.append_around(out, |out| put(out).map(|()| 0))
     }
 
-    /// As [`append`](Self::append), for a value that ends with another value. `put` returns the size of that one, whose checksum spares
-    /// a second pass over its bytes.
+    /// As [`append`](Self::append), for a value that ends with another value. `put` returns the size of that
+    /// one, whose checksum spares a second pass over its bytes.
     pub(crate) fn append_around(
         self,
         out: &mut Vec<u8>,
@@ -203,10 +206,11 @@ impl From<Undecodable> for io::Error {
     }
 }
 
-/// A part of a value, under the codec `K`. Its encoding has at least one byte, so the input's size bounds the length of every collection.
+/// A part of a value, under the codec `K`. Its encoding has at least one byte, so the input's size bounds the
+/// length of every collection.
 ///
-/// `M` only keeps the impls apart, since `C::NodeId` and `C::Node` may be any type. The compiler infers it. A container's `M` is a tuple
-/// of those of its elements.
+/// `M` only keeps the impls apart, since `C::NodeId` and `C::Node` may be any type. The compiler infers it. A
+/// container's `M` is a tuple of those of its elements.
 pub(crate) trait Field<C, K: ?Sized, M = ()>: Sized {
     /// Appends the encoding to `out`.
     fn put(&self, out: &mut Vec<u8>) -> Result<(), CodecError>;
@@ -215,7 +219,8 @@ pub(crate) trait Field<C, K: ?Sized, M = ()>: Sized {
     fn take(bytes: &mut Bytes) -> Result<Self, CodecError>;
 }
 
-/// Implements [`Field`] for structs. The order of the fields is the format, and a missing field does not compile.
+/// Implements [`Field`] for structs. The order of the fields is the format, and a missing field does not
+/// compile.
 macro_rules! structs {
     ($($type:ty { $($field:ident),+ })*) => {$(
         impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for $type {

@@ -16,23 +16,28 @@ type Encode<T> = fn(&T, &mut Vec<u8>) -> Result<(), CodecError>;
 type Decode<T> = fn(Bytes) -> Result<T, CodecError>;
 type ReadBack<T> = fn(&T, Bytes, Decode<T>) -> Result<T, CodecError>;
 
-/// Tells a node how its log store or network encodes commands, so that it rejects those that would not survive.
+/// Tells a node how its log store or network encodes commands, so that it rejects those that would not
+/// survive.
 ///
-/// The node encodes and decodes each command before it queues it, and continues with the decoded value. The leader therefore applies
-/// exactly what its followers decode. Return one from [`RaftLogStorage::command_guard`](crate::RaftLogStorage::command_guard) or
+/// The node encodes and decodes each command before it queues it, and continues with the decoded value. The
+/// leader therefore applies exactly what its followers decode. Return one from
+/// [`RaftLogStorage::command_guard`](crate::RaftLogStorage::command_guard) or
 /// [`RaftNetwork::command_guard`](crate::RaftNetwork::command_guard).
 ///
-/// The supplied stores and networks return one, and a wrapper must forward it. `const VERIFY_COMMANDS: bool = false` in a `TypeConfig`
-/// turns the guard off.
+/// The supplied stores and networks return one, and a wrapper must forward it.
+/// `const VERIFY_COMMANDS: bool = false` in a `TypeConfig` turns the guard off.
 ///
 /// # Limits
 ///
 /// With a serde codec, the guard compares what the original and the decoded command serialize:
 ///
-/// * The comparison ignores the order within maps and sequences. `apply` must not depend on the order of a `HashMap`.
-/// * The guard compares hashes, so it can miss a difference: by chance, which is negligible with 64 bits. The hash is not cryptographic, so a
-///   client could also construct such a command. All nodes then apply the decoded command, so they do not diverge.
-/// * Inside a command, the guard cannot tell apart `untagged` variants that serialize identically. Every node applies the first of them.
+/// * The comparison ignores the order within maps and sequences. `apply` must not depend on the order of a
+///   `HashMap`.
+/// * The guard compares hashes, so it can miss a difference: by chance, which is negligible with 64 bits. The
+///   hash is not cryptographic, so a client could also construct such a command. All nodes then apply the
+///   decoded command, so they do not diverge.
+/// * Inside a command, the guard cannot tell apart `untagged` variants that serialize identically. Every node
+///   applies the first of them.
 /// * The default of a skipped field must be the same on every node: no clock, no randomness.
 ///
 /// # Memberships
@@ -64,7 +69,8 @@ impl<C: TypeConfig> CommandGuard<C> {
         }
     }
 
-    /// The guard for a store or network that uses a serde format directly, without an [`EntryCodec`]. It checks only commands.
+    /// The guard for a store or network that uses a serde format directly, without an [`EntryCodec`]. It
+    /// checks only commands.
     #[cfg(feature = "serde")]
     pub fn of_serde_format(name: &'static str, encode: Encode<C::Command>, decode: Decode<C::Command>) -> Self
     where
@@ -81,7 +87,8 @@ impl<C: TypeConfig> CommandGuard<C> {
         self.name
     }
 
-    /// Replaces `command` by its decoded encoding, and returns the encoded size. `estimate` is its `command_bytes`.
+    /// Replaces `command` by its decoded encoding, and returns the encoded size. `estimate` is its
+    /// `command_bytes`.
     pub(crate) fn round_trip(&self, command: &mut C::Command, estimate: u64) -> Result<u64, CodecError> {
         let capacity = estimate.saturating_add(SLACK_BYTES);
         let mut bytes = Vec::with_capacity(usize::try_from(capacity).unwrap_or(0));

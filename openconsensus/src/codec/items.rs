@@ -1,9 +1,11 @@
-//! Finds a list or map of a MessagePack value whose type has dropped items, as a set does with the duplicates of a list.
+//! Finds a list or map of a MessagePack value whose type has dropped items, as a set does with the duplicates
+//! of a list.
 //!
-//! The decoded value is encoded again. Sets and maps may reorder their items, so the lengths of all collections at one path are compared
-//! together. A conversion may shorten a collection without a loss, for example to totals. So a suspect is decoded once more with each
-//! item twice: only a type that drops items returns the same value. A migration that reads a struct as a map does too, so a map
-//! counts only if one of its entries has no effect on the value.
+//! The decoded value is encoded again. Sets and maps may reorder their items, so the lengths of all
+//! collections at one path are compared together. A conversion may shorten a collection without a loss, for
+//! example to totals. So a suspect is decoded once more with each item twice: only a type that drops items
+//! returns the same value. A migration that reads a struct as a map does too, so a map counts only if one of
+//! its entries has no effect on the value.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +50,8 @@ impl<'a> Walk<'a> {
         [Kind::Array, Kind::Map].into_iter().any(has_loss)
     }
 
-    /// Whether the type reads `collection`, and drops its items if they repeat. A struct rejects a repeated field or a missing one.
+    /// Whether the type reads `collection`, and drops its items if they repeat. A struct rejects a repeated
+    /// field or a missing one.
     fn probe(&mut self, collection: Raw<'a>) -> bool {
         self.probes += 1;
         let digest = |times| self.digest_with(collection, &collection.repeat(times));
@@ -57,8 +60,8 @@ impl<'a> Walk<'a> {
             && digest(0).is_some_and(|empty| empty != self.kept)
     }
 
-    /// Whether each entry of the map `suspect` counts, although the `kept` maps are shorter. A migration may read a struct as a map,
-    /// and merge its fields.
+    /// Whether each entry of the map `suspect` counts, although the `kept` maps are shorter. A migration may
+    /// read a struct as a map, and merge its fields.
     fn is_merged(&self, suspect: Raw<'a>, kept: &[Raw<'a>]) -> bool {
         // If keys collide, two of any so many entries do.
         let count = suspect.len().min(kept.iter().map(|map| map.len() + 1).max().unwrap_or(0));

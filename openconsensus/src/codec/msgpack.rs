@@ -10,15 +10,17 @@ use crate::types::{CodecError, Membership, TypeConfig};
 
 /// The codec for new applications: [MessagePack](https://msgpack.org) with named fields and variants.
 ///
-/// It supports `serde_json::Value`, `untagged`, `tag`, `flatten`, `skip` and `skip_serializing_if`. Variants and fields may be
-/// reordered, and optional fields added. A command is rejected if it holds `Some(None)` or `Some(())`, which look like `None`; a `u128` or
-/// `i128` under `untagged`, `tag` or `flatten`, which serde cannot read; or more than 128 levels of nesting.
+/// It supports `serde_json::Value`, `untagged`, `tag`, `flatten`, `skip` and `skip_serializing_if`. Variants
+/// and fields may be reordered, and optional fields added. A command is rejected if it holds `Some(None)` or
+/// `Some(())`, which look like `None`; a `u128` or `i128` under `untagged`, `tag` or `flatten`, which serde
+/// cannot read; or more than 128 levels of nesting.
 ///
-/// Decoding fails if a command, response or node has a field that its type does not know: see [`UnknownFields`] and
-/// [`RemovedField`](crate::RemovedField). It also fails if the type would drop items, as a set does with the duplicates of a stored list.
+/// Decoding fails if a command, response or node has a field that its type does not know: see
+/// [`UnknownFields`] and [`RemovedField`](crate::RemovedField). It also fails if the type would drop items,
+/// as a set does with the duplicates of a stored list.
 ///
-/// A command is three consecutive values: its [version](TypeConfig::command_version), the newest version of the writer's
-/// [schema](TypeConfig::SCHEMA), and the command.
+/// A command is three consecutive values: its [version](TypeConfig::command_version), the newest version of
+/// the writer's [schema](TypeConfig::SCHEMA), and the command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessagePackCodec;
 
@@ -32,8 +34,8 @@ impl MessagePackCodec {
         STRICT.encode(value, out)
     }
 
-    /// Decodes the value that fills `bytes`, and **drops unknown fields and duplicates**. For stored or replicated data, use
-    /// [`MessagePackOptions::decode`].
+    /// Decodes the value that fills `bytes`, and **drops unknown fields and duplicates**. For stored or
+    /// replicated data, use [`MessagePackOptions::decode`].
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! `Notes`: what the depth-limiting serializer and deserializer observe on their way through a MessagePack value.
+//! `Notes`: what the depth-limiting serializer and deserializer observe on their way through a MessagePack
+//! value.
 
 use std::cell::{Cell, RefCell};
 
@@ -20,7 +21,8 @@ pub(super) struct Notes {
     lengths: Cell<u64>,
     /// How many nils have passed.
     pub(super) nils: Cell<u64>,
-    /// MessagePack writes `Some(x)` as `x`. These are the number of each nil that was inside a `Some`, and inside how many.
+    /// MessagePack writes `Some(x)` as `x`. These are the number of each nil that was inside a `Some`, and
+    /// inside how many.
     pub(super) somes: RefCell<Vec<(u64, u8)>>,
 }
 

@@ -10,27 +10,30 @@ use super::raw::Raw;
 use super::{depth, encode_depth, equivalence, fields, items};
 use crate::types::CodecError;
 
-/// Encodes and decodes values in the format of [`MessagePackCodec`](crate::MessagePackCodec), for stores, state machines and networks.
-/// Unlike [`MessagePackCodec::decode`](crate::MessagePackCodec::decode), it rejects a field that the type does not know, and items that it
-/// would drop.
+/// Encodes and decodes values in the format of [`MessagePackCodec`](crate::MessagePackCodec), for stores,
+/// state machines and networks. Unlike [`MessagePackCodec::decode`](crate::MessagePackCodec::decode), it
+/// rejects a field that the type does not know, and items that it would drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessagePackOptions {
-    /// How deep a decoded value may be nested. Each field, element, `Some` and newtype is a level, and needs up to a few KiB of stack.
-    /// The default is 160: a command of 128 levels, and the message or record around it.
+    /// How deep a decoded value may be nested. Each field, element, `Some` and newtype is a level, and needs
+    /// up to a few KiB of stack. The default is 160: a command of 128 levels, and the message or record
+    /// around it.
     pub levels_max: u32,
     /// What decoding does with a field that the type does not know.
     pub unknown_fields: UnknownFields,
-    /// Whether a set or map may drop items that it takes for duplicates. The default is `false`. Set it for a client's request, but not
-    /// for stored data. Errors then omit their advice for the author of the type.
+    /// Whether a set or map may drop items that it takes for duplicates. The default is `false`. Set it for a
+    /// client's request, but not for stored data. Errors then omit their advice for the author of the type.
     pub drops_duplicates: bool,
 }
 
-/// What decoding does with a field that the type does not know. A [`RemovedField`](crate::RemovedField) is known.
+/// What decoding does with a field that the type does not know. A [`RemovedField`](crate::RemovedField) is
+/// known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UnknownFields {
-    /// Fails unless the value is null. Null fails too if the type fills in a default that is not: the field may have been renamed.
+    /// Fails unless the value is null. Null fails too if the type fills in a default that is not: the field
+    /// may have been renamed.
     #[default]
     Reject,
     /// Also drops zero, false, and an empty string, sequence or map, if the type fills in no default at all.
@@ -55,7 +58,8 @@ impl MessagePackOptions {
     ///
     /// # Errors
     ///
-    /// Its `Serialize` implementation failed, or it is nested deeper than both `levels_max` and 512 levels. `out` is unchanged.
+    /// Its `Serialize` implementation failed, or it is nested deeper than both `levels_max` and 512 levels.
+    /// `out` is unchanged.
     pub fn encode<T: Serialize>(&self, value: &T, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
         self.write(value, Appended(out), None).inspect_err(|_| out.truncate(start))
@@ -75,13 +79,14 @@ impl MessagePackOptions {
     ///
     /// # Errors
     ///
-    /// The bytes do not encode such a value, it is nested too deep, or the type would drop a field or an item.
+    /// The bytes do not encode such a value, it is nested too deep, or the type would drop a field or an
+    /// item.
     pub fn decode<T: Serialize + DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, CodecError> {
         self.decode_with_advice(bytes, "")
     }
 
-    /// As [`encode`](Self::encode), and returns a supplement that tells `Some(None)`, `Some(())` and `Some(Value::Null)` from `None`. It is
-    /// empty if the value has none of them.
+    /// As [`encode`](Self::encode), and returns a supplement that tells `Some(None)`, `Some(())` and
+    /// `Some(Value::Null)` from `None`. It is empty if the value has none of them.
     ///
     /// # Errors
     ///
@@ -107,8 +112,8 @@ impl MessagePackOptions {
         if supplement.is_empty() {
             return self.decode(bytes);
         }
-        // The search for unknown fields changes the bytes, and with them the numbers of the nils, so it has a pass of its own.
-        // In that pass, `None` and `Some(None)` are duplicates.
+        // The search for unknown fields changes the bytes, and with them the numbers of the nils, so it has a
+        // pass of its own. In that pass, `None` and `Some(None)` are duplicates.
         Self { drops_duplicates: true, ..*self }.decode::<T>(bytes)?;
         let (nils, notes) = Self::decode_supplement(supplement)?;
         let value = read(bytes, self.levels_max, Some(&notes))?;
@@ -118,8 +123,9 @@ impl MessagePackOptions {
         self.check(bytes, &value, &notes, None).map(|()| value)
     }
 
-    /// Whether both values serialize the same variants, fields and scalars, in any order within maps and sequences. Unlike `==`, it
-    /// compares floats by their bits. It has no depth limit, so encode the values first.
+    /// Whether both values serialize the same variants, fields and scalars, in any order within maps and
+    /// sequences. Unlike `==`, it compares floats by their bits. It has no depth limit, so encode the values
+    /// first.
     pub fn serialize_alike<T: Serialize>(left: &T, right: &T) -> bool {
         equivalence::serialize_alike(left, right) == Ok(true)
     }
@@ -133,8 +139,8 @@ impl MessagePackOptions {
         self.check(bytes, &value, &notes, Some(advice)).map(|()| value)
     }
 
-    /// Fails if `value`, which was read from `bytes` with `notes`, lacks some of their items. With `advice` for that error, it also fails for
-    /// a dropped field.
+    /// Fails if `value`, which was read from `bytes` with `notes`, lacks some of their items. With `advice`
+    /// for that error, it also fails for a dropped field.
     fn check<T>(&self, bytes: &[u8], value: &T, notes: &Notes, advice: Option<&str>) -> Result<(), CodecError>
     where
         T: Serialize + DeserializeOwned,
@@ -198,7 +204,8 @@ impl MessagePackOptions {
         out: impl io::Write,
         notes: Option<&Notes>,
     ) -> Result<(), CodecError> {
-        // serde buffers tagged, untagged and flattened content and then always asks for the human-readable form, of an `IpAddr` say.
+        // serde buffers tagged, untagged and flattened content and then always asks for the human-readable
+        // form, of an `IpAddr` say.
         let mut serializer = rmp_serde::Serializer::new(out).with_struct_map().with_human_readable();
         let levels = self.levels_max.max(encode_depth::LEVELS_MAX);
         encode_depth::limited(value, levels, notes).serialize(&mut serializer).map_err(CodecError::new)

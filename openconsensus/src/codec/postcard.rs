@@ -8,12 +8,13 @@ use serde::de::DeserializeOwned;
 use super::{EntryCodec, depth, encode_depth, equivalence};
 use crate::types::{CodecError, Membership, TypeConfig};
 
-/// A codec based on [postcard](https://postcard.jamesmunns.com/wire-format), which is compact and fast but not
-/// self-describing.
+/// A codec based on [postcard](https://postcard.jamesmunns.com/wire-format), which is compact and fast but
+/// not self-describing.
 ///
-/// Fields and variants are identified by position, so the only compatible change to a type is a new variant at the end of an enum.
-/// Commands that use `serde_json::Value`, `untagged`, `tag`, `flatten`, `skip_serializing_if` or a skipped variant before others are
-/// rejected, as are those nested more than 128 levels deep. New applications should use `MessagePackCodec`.
+/// Fields and variants are identified by position, so the only compatible change to a type is a new variant
+/// at the end of an enum. Commands that use `serde_json::Value`, `untagged`, `tag`, `flatten`,
+/// `skip_serializing_if` or a skipped variant before others are rejected, as are those nested more than 128
+/// levels deep. New applications should use `MessagePackCodec`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PostcardCodec;
 

@@ -4,7 +4,8 @@ use std::hash::{Hash, Hasher};
 
 use siphasher::sip::SipHasher13;
 
-/// The bytes of one value. They must have passed a depth limit. Truncated bytes give a meaningless result, but no panic.
+/// The bytes of one value. They must have passed a depth limit. Truncated bytes give a meaningless result,
+/// but no panic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Raw<'a>(pub(super) &'a [u8]);
 

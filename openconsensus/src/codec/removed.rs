@@ -5,10 +5,11 @@ use serde::{Deserialize, Deserializer};
 
 use super::fields::PROBE_TEXT;
 
-/// The type of a field that the program no longer has, and whose stored values it discards. It takes no memory.
+/// The type of a field that the program no longer has, and whose stored values it discards. It takes no
+/// memory.
 ///
-/// [`MessagePackCodec`](crate::MessagePackCodec) rejects data with an unknown field. To remove a field from a command, response, node or
-/// state, keep its name and give it this type:
+/// [`MessagePackCodec`](crate::MessagePackCodec) rejects data with an unknown field. To remove a field from a
+/// command, response, node or state, keep its name and give it this type:
 ///
 /// ```
 /// use openconsensus::{MessagePackCodec, MessagePackOptions, RemovedField};

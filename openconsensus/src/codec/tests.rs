@@ -124,7 +124,8 @@ fn guarded<C: TypeConfig, K: EntryCodec<C>>(mut command: C::Command) -> Result<C
     CommandGuard::<C>::of::<K>().round_trip(&mut command, 0).map(|_| command)
 }
 
-/// The guard accepts exactly the values that survive, by `PartialEq`, and that includes all of the first `supported` shapes.
+/// The guard accepts exactly the values that survive, by `PartialEq`, and that includes all of the first
+/// `supported` shapes.
 fn check_guard<K: EntryCodec<Shapes>>(supported: u8) {
     let mut silently_changed = 0;
     for seed in 0..4000 {

@@ -24,13 +24,15 @@ impl ValidConfig {
     ///
     /// # Errors
     ///
-    /// As for [`Config::validate`]. Also if [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max)
-    /// changes, or if `election_timeout_ms` changes with leases enabled.
+    /// As for [`Config::validate`]. Also if
+    /// [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max) changes, or if
+    /// `election_timeout_ms` changes with leases enabled.
     pub fn change(&self, next: Config) -> Result<Self, ConfigError> {
-        // A voter promises to elect no other leader for `election_timeout_ms`, and the leader's lease relies on that promise. If the
-        // timeout could shrink at run time, the next heartbeat would replace a promise with a shorter one while the leader still relies on
-        // the first. The leader also watches its clock for pauses only over the timeout that it has started with, and has shortened the
-        // current promises by the drift that it allowed then.
+        // A voter promises to elect no other leader for `election_timeout_ms`, and the leader's lease relies
+        // on that promise. If the timeout could shrink at run time, the next heartbeat would replace a
+        // promise with a shorter one while the leader still relies on the first. The leader also watches its
+        // clock for pauses only over the timeout that it has started with, and has shortened the current
+        // promises by the drift that it allowed then.
         let next = Config { unstable: self.unstable.clone(), ..next }.validate()?;
         let (new_drift, old_drift) = (next.lease_clock_drift_ppm_max, self.lease_clock_drift_ppm_max);
         let fixed = |name, value, allowed| ConfigError { name, value, reason: FIXED, allowed };

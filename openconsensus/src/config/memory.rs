@@ -23,10 +23,10 @@ impl Config {
     ///
     /// A limit that is smaller than one command grows to fit it.
     ///
-    /// The sum excludes what callers hold: queued commands, unclaimed responses, and about 100 bytes per pending read
-    /// or request. Limit client concurrency to bound those. It also excludes the stores, network queues (see
-    /// [`RequestNetworkLimits`](crate::RequestNetworkLimits)), a few bytes per term and membership, and allocator
-    /// overhead.
+    /// The sum excludes what callers hold: queued commands, unclaimed responses, and about 100 bytes per
+    /// pending read or request. Limit client concurrency to bound those. It also excludes the stores, network
+    /// queues (see [`RequestNetworkLimits`](crate::RequestNetworkLimits)), a few bytes per term and
+    /// membership, and allocator overhead.
     ///
     /// ```
     /// use openconsensus::Config;
@@ -36,11 +36,12 @@ impl Config {
     pub fn memory_bytes_max(&self, peers: u64) -> u64 {
         let largest = self.command_bytes_max.saturating_add(WRITE_OVERHEAD_BYTES);
         let append = self.tuning.append_bytes_max.max(largest);
-        // A full budget of writes may be admitted. The uncommitted log before them is within the same limit, or was in
-        // flight from an earlier leader.
+        // A full budget of writes may be admitted. The uncommitted log before them is within the same limit,
+        // or was in flight from an earlier leader.
         let admitted = self.uncommitted_bytes_max.max(largest);
         let log = admitted.max(self.tuning.inflight_bytes_max.saturating_add(append));
-        // A view keeps its whole batch allocated, so each range of entries can pin up to one extra batch at either end.
+        // A view keeps its whole batch allocated, so each range of entries can pin up to one extra batch at
+        // either end.
         let pinned = append.saturating_mul(2);
         let apply = self.tuning.apply_bytes_max.max(largest).saturating_add(append).saturating_add(pinned);
         // The messages being processed, those that arrived since, and one more call per peer.
@@ -52,7 +53,8 @@ impl Config {
             .saturating_add(append)
             .saturating_add(append)
             .saturating_add(pinned);
-        // Each entry is cached with its encoding, which is about as large and is shared by the disk and all peers.
+        // Each entry is cached with its encoding, which is about as large and is shared by the disk and all
+        // peers.
         let entries = [log, self.tuning.tail_bytes_max, pinned, apply, received, peer.saturating_mul(peers)]
             .into_iter()
             .fold(0, u64::saturating_add)

@@ -1,8 +1,8 @@
 //! Whether the snapshot triggers also wait for a log as large as the snapshot.
 
 /// When [`snapshot_after_entries`](crate::Config::snapshot_after_entries) and
-/// [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) start a snapshot. It has no effect on a state that is
-/// [stored once](crate::guide::sizing#a-state-that-is-stored-once).
+/// [`snapshot_after_bytes`](crate::Config::snapshot_after_bytes) start a snapshot. It has no effect on a
+/// state that is [stored once](crate::guide::sizing#a-state-that-is-stored-once).
 ///
 /// ```
 /// use openconsensus::{Config, SnapshotPolicy};

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use crate::error::ConfigError;
 
-/// Each field has a `#[default(value)]`, and may have an `#[allowed(range, reason)]`. A range may use earlier settings, by the name that
-/// the first line gives the [`Config`](super::Config). `None` is always allowed.
+/// Each field has a `#[default(value)]`, and may have an `#[allowed(range, reason)]`. A range may use earlier
+/// settings, by the name that the first line gives the [`Config`](super::Config). `None` is always allowed.
 macro_rules! settings {
     (
         $(#[doc = $doc:literal])*

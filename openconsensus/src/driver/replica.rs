@@ -1,5 +1,5 @@
-//! A node as its worker sees it: an engine, its stores and its pending requests. It has no task and runs only during a
-//! visit.
+//! A node as its worker sees it: an engine, its stores and its pending requests. It has no task and runs only
+//! during a visit.
 
 mod batching;
 mod compare;
@@ -34,7 +34,7 @@ use crate::driver::hosting::presence::Presence;
 use crate::driver::round::Round;
 use crate::driver::shared::Shared;
 use crate::driver::shared::event::{Awaited, Call};
-use crate::driver::shared::log_hold::LogHold;
+use crate::driver::shared::retention::NodeRetention;
 use crate::driver::shared::task::{guarded, supervised};
 use crate::driver::stores::applier::Unsaved;
 use crate::driver::stores::catch_up::CatchUp;
@@ -61,7 +61,8 @@ use requests::Requests;
 use shares::Shares;
 use stages::Stages;
 
-/// How many times one visit feeds completed store calls back to the engine. Further work waits for the next round.
+/// How many times one visit feeds completed store calls back to the engine. Further work waits for the next
+/// round.
 const PASSES_MAX: usize = 4;
 
 pub(crate) struct Replica<C: TypeConfig> {
@@ -74,7 +75,7 @@ pub(crate) struct Replica<C: TypeConfig> {
     log: LogWriter<C>,
     machine: Machine<C>,
     catch_up: Arc<dyn CatchUp<C>>,
-    log_hold: LogHold,
+    retention: NodeRetention,
     requests: Requests<C>,
     /// Recent administrative calls, oldest first, each with the time at which to explain it.
     calls: VecDeque<(Instant, Call<C>)>,
@@ -148,7 +149,7 @@ impl<C: TypeConfig> Replica<C> {
         log: LogWriter<C>,
         machine: Machine<C>,
         catch_up: Arc<dyn CatchUp<C>>,
-        log_hold: LogHold,
+        retention: NodeRetention,
     ) -> Self {
         let now = shared.clock.now();
         let host = context.as_ref().map(|context| (context.host_state.clone(), context.group));
@@ -158,13 +159,13 @@ impl<C: TypeConfig> Replica<C> {
             shared.is_state_suspect.store(true, Ordering::SeqCst);
         }
         Self {
-            shares: context.as_ref().map(|context| Shares::new(context, &mut engine, log_hold.free_space())),
+            shares: context.as_ref().map(|context| Shares::new(context, &mut engine, retention.free_space())),
             hosted: context.zip(presence),
             waker: shared.signal.clone().into(),
             log,
             machine,
             catch_up,
-            log_hold,
+            retention,
             requests: Requests::new(shared.id, engine.applied().index),
             calls: VecDeque::new(),
             pending: Pending::new(),
@@ -231,8 +232,8 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Passes all input to the engine and executes its effects, without waiting for anything. Returns when the next visit is due, or why
-    /// the node must [stop](Self::stop).
+    /// Passes all input to the engine and executes its effects, without waiting for anything. Returns when
+    /// the next visit is due, or why the node must [stop](Self::stop).
     pub(crate) fn visit(
         &mut self,
         round: &mut Round<C>,
@@ -263,12 +264,12 @@ impl<C: TypeConfig> Replica<C> {
         let build_deadline = self.update_shares(round);
         round.upcoming.step();
         self.review_writes(round.now);
-        self.track_held_log(round.now);
+        self.track_retained_log(round.now);
         if self.peers.update(self.engine.membership_at()) {
             self.compare_newcomers();
         }
         if is_due {
-            self.log_hold.limit_unheld(&mut self.engine);
+            self.retention.limit_other_entries(&mut self.engine);
             self.expire_writes(round.now);
             self.requests.expire(round.now, &mut round.times);
         }
@@ -336,15 +337,15 @@ impl<C: TypeConfig> Replica<C> {
         if !self.has_writes || self.engine.is_waking() {
             return None;
         }
-        let deadline = self.hold_deadline();
+        let deadline = self.delay_deadline();
         if deadline.is_none() && self.shared.writes.has_work(|| self.engine.holds_writes()) {
             self.shared.signal.raise(Reasons::WRITES);
         }
         deadline
     }
 
-    /// Whether to defer the timeout by one round. Late in a slow round, the engine would also fire timers that queued
-    /// messages are about to reset.
+    /// Whether to defer the timeout by one round. Late in a slow round, the engine would also fire timers
+    /// that queued messages are about to reset.
     fn defers_timeout(&mut self, round: &Round<C>) -> bool {
         let interval = Duration::from_millis(self.engine.config().heartbeat_interval_ms());
         self.has_deferred = !self.has_deferred && round.started + interval < round.now;
@@ -378,8 +379,9 @@ impl<C: TypeConfig> Replica<C> {
         self.shared.writes.shrink();
     }
 
-    /// Fails all pending requests, and closes the stores in a task because that may be slow. `was_interrupted` means
-    /// that a visit panicked, so the engine may be inconsistent and is not used again.
+    /// Fails all pending requests, and closes the stores in a task because that may be slow.
+    /// `was_interrupted` means that a visit panicked, so the engine may be inconsistent and is not used
+    /// again.
     pub(crate) fn stop(mut self, round: &mut Round<C>, reason: Fatal, was_interrupted: bool) {
         // The engine panics for a conflict.
         let conflict = self.engine.conflict().filter(|_| was_interrupted);

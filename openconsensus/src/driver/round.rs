@@ -26,16 +26,17 @@ use outbox::Outbox;
 /// Publishing copies every histogram, so it happens only once in this many metrics intervals.
 const HISTOGRAM_INTERVALS: u32 = 20;
 
-/// A worker publishes the metrics of one node in this time for readers that follow all changes. That bounds their share of its CPU time
-/// to about a twentieth, unless it would delay a publication by more than [`STEADY_DELAY_MAX`].
+/// A worker publishes the metrics of one node in this time for readers that follow all changes. That bounds
+/// their share of its CPU time to about a twentieth, unless it would delay a publication by more than
+/// [`STEADY_DELAY_MAX`].
 const STEADY_SPACING: Duration = Duration::from_micros(80);
 const STEADY_DELAY_MAX: Duration = Duration::from_millis(80);
 
 pub(crate) struct Round<C: TypeConfig> {
     /// The latest reading of the clock.
     pub(crate) now: Instant,
-    /// The clock reading taken just after this round's messages were collected. Only deadlines up to it expire, so that
-    /// a leader whose heartbeat is still queued is not presumed dead.
+    /// The clock reading taken just after this round's messages were collected. Only deadlines up to it
+    /// expire, so that a leader whose heartbeat is still queued is not presumed dead.
     pub(crate) started: Instant,
     /// How many times the clock has stopped or jumped.
     pub(crate) clock_jumps: u64,
@@ -85,8 +86,8 @@ impl<C: TypeConfig> Round<C> {
         }
     }
 
-    /// Updates `now`. Leases are safe only if this is called between dequeuing a read or message and passing it to the
-    /// engine.
+    /// Updates `now`. Leases are safe only if this is called between dequeuing a read or message and passing
+    /// it to the engine.
     pub(crate) fn read_clock(&mut self) {
         self.now = self.environment.now();
         self.time_of_day = None;
@@ -98,7 +99,8 @@ impl<C: TypeConfig> Round<C> {
         }
     }
 
-    /// The wall-clock time at `now`. A pause between the readings makes it too late, which can only lose log time.
+    /// The wall-clock time at `now`. A pause between the readings makes it too late, which can only lose log
+    /// time.
     pub(crate) fn time_of_day(&mut self) -> LogTime {
         *self.time_of_day.get_or_insert_with(|| {
             let since_now = self.environment.now().saturating_duration_since(self.now);

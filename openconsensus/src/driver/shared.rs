@@ -5,10 +5,10 @@ pub(super) mod event;
 pub(super) mod incoming;
 pub(super) mod integrity;
 pub(super) mod leadership;
-pub(super) mod log_hold;
 pub(super) mod missed_calls;
 pub(super) mod panic_streak;
 pub(super) mod published;
+pub(super) mod retention;
 pub(super) mod task;
 pub(super) mod throttle;
 mod waiting;
@@ -71,12 +71,13 @@ pub(crate) struct Resources<C: TypeConfig> {
 pub(crate) struct Shared<C: TypeConfig> {
     pub(crate) id: C::NodeId,
     pub(crate) signal: Arc<Signal>,
-    /// On a host, the worker's histograms. Readers add them to the metrics, so that idle nodes retain no old copies.
+    /// On a host, the worker's histograms. Readers add them to the metrics, so that idle nodes retain no old
+    /// copies.
     pub(crate) host_histograms: Option<Arc<Latest<Histograms>>>,
     /// Whether the node is quiesced.
     pub(crate) is_quiesced: AtomicBool,
-    /// The last index of the latest applied batch that contains a session write. Unlike the metrics, it is updated
-    /// before that write's client gets its response.
+    /// The last index of the latest applied batch that contains a session write. Unlike the metrics, it is
+    /// updated before that write's client gets its response.
     pub(crate) session_applied: AtomicU64,
     /// The timestamp of the last applied entry. It is updated before a reader learns of that entry.
     pub(crate) applied_time_ms: AtomicU64,
@@ -84,7 +85,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// The state machine stores sessions.
     pub(crate) stores_sessions: bool,
     pub(crate) is_witness: bool,
-    /// See [`RaftStateMachine::avoids_replay`](crate::RaftStateMachine::avoids_replay). Set before the node has a handle.
+    /// See [`RaftStateMachine::avoids_replay`](crate::RaftStateMachine::avoids_replay). Set before the node
+    /// has a handle.
     pub(crate) avoids_replay: AtomicBool,
     /// See [`digesting_values`](crate::unstable::digesting_values). Set before the node has a handle.
     pub(crate) digests_values: AtomicBool,
@@ -118,7 +120,8 @@ pub(crate) struct Shared<C: TypeConfig> {
     /// This node's address in the latest call of `initialize`.
     pub(crate) bootstrap_address: Mutex<Option<Box<C::Node>>>,
     pub(crate) tasks: Tasks,
-    /// Covers all tasks of the node. Entering it on every poll costs 2% of throughput, so its level is `DEBUG`.
+    /// Covers all tasks of the node. Entering it on every poll costs 2% of throughput, so its level is
+    /// `DEBUG`.
     pub(crate) span: tracing::Span,
     pub(crate) applying: Applying<C>,
     fatal: OnceLock<Box<Fatal>>,
@@ -209,8 +212,8 @@ impl<C: TypeConfig> Shared<C> {
         }
         self.command_bytes_max.store(next.command_bytes_max, Ordering::Relaxed);
         config.clone_from(&next);
-        // Pushed under the lock, so that the engine sees concurrent changes in the same order. The push fails only on a
-        // stopped node.
+        // Pushed under the lock, so that the engine sees concurrent changes in the same order. The push fails
+        // only on a stopped node.
         let _ = self.inbox.push(Event::input(Input::Reconfigure { config: Box::new(next) }));
         Ok(())
     }
@@ -232,8 +235,8 @@ impl<C: TypeConfig> Shared<C> {
         }
     }
 
-    /// Fails every request in the inbox and the write queue, and publishes the final leadership state and metrics. Each
-    /// queue is closed as it is drained, so that no later request can wait forever.
+    /// Fails every request in the inbox and the write queue, and publishes the final leadership state and
+    /// metrics. Each queue is closed as it is drained, so that no later request can wait forever.
     pub(crate) fn end(&self) {
         self.stop(Fatal::Stopped);
         drop(self.inbox.close());

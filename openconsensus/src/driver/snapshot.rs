@@ -73,13 +73,14 @@ where
         let span = tracing::info_span!("raft.snapshot.send", node = %shared.id, %peer, %last);
         let progress = || outgoing.progress().last;
         let (sending, hung_ms) = (sending.run().instrument(span), tuning.snapshot_progress_timeout_ms);
-        let response = permit.hold_for(sending, &*shared.clock, &tuning, hung_ms, progress).await;
+        let response = permit.keep_for(sending, &*shared.clock, &tuning, hung_ms, progress).await;
         match outgoing.progress().failure {
             Some(error) => unreadable(id, Some(last), &error, &shared),
             None => Input::SnapshotSent { id, response },
         }
     };
-    // A bare receiver counts as terminated once its sender is dropped, so `select_biased!` would never poll it.
+    // A bare receiver counts as terminated once its sender is dropped, so `select_biased!` would never poll
+    // it.
     let mut cancel = cancel.fuse();
     let input = select_biased! {
         _ = cancel => Input::SnapshotSent { id, response: None },
@@ -139,7 +140,8 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
         }
     }
 
-    /// Sends parts, each from the peer's current offset, for as long as the peer makes progress or is installing.
+    /// Sends parts, each from the peer's current offset, for as long as the peer makes progress or is
+    /// installing.
     async fn send_all(&mut self) -> Result<InstallSnapshotResponse, String> {
         let clock = self.shared.clock.clone();
         // The peer's highest offset so far, and when it was first reported.
@@ -214,8 +216,8 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
             if clock.now() < deadline {
                 reached(clock, deadline).await;
             } else if progress.reached_end {
-                // The transfer continues if the peer is still installing. It would reject another snapshot until it is done, and by
-                // then the leader would have purged the entries after this one.
+                // The transfer continues if the peer is still installing. It would reject another snapshot
+                // until it is done, and by then the leader would have purged the entries after this one.
                 return PartError::Resumable(
                     clock.now(),
                     "no response within snapshot_install_timeout_ms".into(),
@@ -229,7 +231,8 @@ impl<C: TypeConfig, N: RaftNetwork<C>> Sending<C, N> {
         }
     }
 
-    /// Probes the peer's offset until it responds. Returns `None` at `deadline`, or if the peer rejects the probe.
+    /// Probes the peer's offset until it responds. Returns `None` at `deadline`, or if the peer rejects the
+    /// probe.
     async fn probe_offset(&self, deadline: Instant) -> Option<InstallSnapshotResponse> {
         let clock = &*self.shared.clock;
         let mut request = self.request.clone();

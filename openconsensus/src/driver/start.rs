@@ -25,8 +25,8 @@ use super::hosting::host_context::HostContext;
 use super::recovery::log_sizes;
 use super::recovery::recover::{load, recover, state_machine_error};
 use super::replica::Replica;
-use super::shared::log_hold::LogHold;
 use super::shared::missed_calls::MissedCalls;
+use super::shared::retention::NodeRetention;
 use super::shared::{Budgets, Shared};
 use super::snapshot::first_flush::FirstFlush;
 use super::stores::applier::Applier;
@@ -170,8 +170,8 @@ async fn start<C: TypeConfig>(
     }
     engine.enforce_schemas();
     let host_held = context.as_ref().map(|context| context.host_state.held_log_bytes.clone());
-    let log_hold = LogHold::new(host_held, log.free_space());
-    log_hold.limit(&mut engine);
+    let retention = NodeRetention::new(host_held, log.free_space());
+    retention.limit(&mut engine);
     engine.step(now, Input::TimeOfDay { time: wall.into() });
 
     let admission = Admission::new(&log, network);
@@ -197,7 +197,7 @@ async fn start<C: TypeConfig>(
     };
     let machine = Machine::new(applier);
     let writer = LogWriter::new(log, stored);
-    let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, log_hold);
+    let replica = Replica::new(engine, shared.clone(), context, writer, machine, catch_up, retention);
     worker.push(WorkerEvent::Start(Box::new(replica)));
     Ok(shared)
 }
@@ -229,8 +229,8 @@ fn begin_start_wait<C: TypeConfig>(
     }
 }
 
-/// Passes on that the state machine digests values, flushes cheaply or avoids a replay. Its `sessions` may say so
-/// through a wrapper that omits a method.
+/// Passes on that the state machine digests values, flushes cheaply or avoids a replay. Its `sessions` may
+/// say so through a wrapper that omits a method.
 fn describe_state<C: TypeConfig>(
     state_machine: &impl RaftStateMachine<C>,
     sessions: Option<&Sessions<C>>,
@@ -271,7 +271,8 @@ async fn load_sessions<C: TypeConfig>(
     Ok(sessions.map(Sessions::accept_offer))
 }
 
-/// Logs the start. Warns if the stored data shows that the state machine has had `make_durable`, and now leaves it at its default.
+/// Logs the start. Warns if the stored data shows that the state machine has had `make_durable`, and now
+/// leaves it at its default.
 fn report_start<C: TypeConfig>(recovered: &Recovered<C>, has_sessions: bool, has_flush: bool) {
     tracing::info!(
         name: "raft.started", node = %recovered.id, term = recovered.hard_state.term, purged = %recovered.purged,

@@ -5,6 +5,6 @@ pub(super) mod catch_up;
 pub(super) mod digest;
 mod fifo;
 pub(super) mod log;
-pub(super) mod log_guard;
+pub(super) mod log_check;
 pub(super) mod machine;
 pub(super) mod offload;

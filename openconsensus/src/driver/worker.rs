@@ -1,5 +1,5 @@
-//! The driver's event loop. Each round takes all input, visits every replica that has some, and sends one batch to each
-//! peer host. `scheduling.md`, beside this file, gives the reasons.
+//! The driver's event loop. Each round takes all input, visits every replica that has some, and sends one
+//! batch to each peer host. `scheduling.md`, beside this file, gives the reasons.
 
 mod group_map;
 mod pacing;

@@ -1,28 +1,32 @@
 //! How to drive an engine, and the parts that every driver needs.
 //!
-//! [`Raft`](crate::Raft) is the standard driver. Write your own to use an existing event loop, or to run many engines on one
-//! thread. `examples/embedded` in the repository is a whole server of that kind, with threads, sockets and files.
+//! [`Raft`](crate::Raft) is the standard driver. Write your own to use an existing event loop, or to run many
+//! engines on one thread. `examples/embedded` in the repository is a whole server of that kind, with threads,
+//! sockets and files.
 //!
-//! A driver starts its engine with a [`Recovery`], and keeps its callers in [`Requests`]. Both are sans-I/O, and the standard driver
-//! decides with the same code. Each iteration then has four steps:
+//! A driver starts its engine with a [`Recovery`], and keeps its callers in [`Requests`]. Both are sans-I/O,
+//! and the standard driver decides with the same code. Each iteration then has four steps:
 //!
 //! 1. Pass **every pending event** to [`Engine::step`], with the current time.
 //! 2. Execute what [`Engine::take_effects`] returns, in field order.
 //! 3. Respond to the callers that [`Requests::take_outcomes`] returns.
-//! 4. Wait for the next event, at most until [`Engine::next_deadline`] and [`Requests::next_deadline`]. Then step with [`Input::Timeout`].
+//! 4. Wait for the next event, at most until [`Engine::next_deadline`] and [`Requests::next_deadline`]. Then
+//!    step with [`Input::Timeout`].
 //!
-//! **Time** is an argument, from any monotonic clock. An early [`Input::Timeout`] is harmless, so timers need no cancellation.
-//! Step received messages before the timeout, or a live leader may appear dead. If the state machine uses the timestamps of
-//! commands, step with [`Input::TimeOfDay`] at the times that it lists.
+//! **Time** is an argument, from any monotonic clock. An early [`Input::Timeout`] is harmless, so timers need
+//! no cancellation. Step received messages before the timeout, or a live leader may appear dead. If the state
+//! machine uses the timestamps of commands, step with [`Input::TimeOfDay`] at the times that it lists.
 //!
-//! **Batching** follows from step 1: all inputs of an iteration yield one log write and a few messages per peer. Take what is
-//! queued without waiting for more, up to a few thousand inputs so that heartbeats leave on time. One [`Input::Write`] may carry
-//! the commands of many clients, and one [`Input::Read`] may serve all readers of an iteration. Queue writes while
-//! [`Engine::holds_writes`]; [`Engine::write_hold`] gives the reason.
+//! **Batching** follows from step 1: all inputs of an iteration yield one log write and a few messages per
+//! peer. Take what is queued without waiting for more, up to a few thousand inputs so that heartbeats leave
+//! on time. One [`Input::Write`] may carry the commands of many clients, and one [`Input::Read`] may serve
+//! all readers of an iteration. Queue writes while [`Engine::holds_writes`]; [`Engine::write_hold`] gives the
+//! reason.
 //!
-//! **Many engines** on one thread can share one [`Effects`] and allocate nothing for it: call [`Engine::lend_buffers`] before the steps
-//! and [`Engine::collect_effects`] after them. [`Engine::prefetch`] shortens the wait for one that has left the CPU cache.
-//! [`Engine::delay_commits`] saves messages, and [`HostHeartbeats`](crate::engine::HostHeartbeats) lets idle groups quiesce.
+//! **Many engines** on one thread can share one [`Effects`] and allocate nothing for it: call
+//! [`Engine::lend_buffers`] before the steps and [`Engine::collect_effects`] after them. [`Engine::prefetch`]
+//! shortens the wait for one that has left the CPU cache. [`Engine::delay_commits`] saves messages, and
+//! [`HostHeartbeats`](crate::engine::HostHeartbeats) lets idle groups quiesce.
 //!
 //! # Effects, in order
 //!
@@ -37,81 +41,93 @@
 //! | [`leadership`](Effects::leadership) | notify leadership subscribers | none |
 //! | [`state_changed`](Effects::state_changed) | publish [`Engine::metrics`], if needed | none |
 //!
-//! The driver never holds a message back for the disk. The engine itself withholds votes, acknowledgements and lease grants until
-//! the state they depend on is durable, so a leader writes its log in parallel with its followers (thesis 10.2.1). Synchronous
-//! storage works too: step with [`Input::Persisted`] immediately.
+//! The driver never holds a message back for the disk. The engine itself withholds votes, acknowledgements
+//! and lease grants until the state they depend on is durable, so a leader writes its log in parallel with
+//! its followers (thesis 10.2.1). Synchronous storage works too: step with [`Input::Persisted`] immediately.
 //!
 //! # Durability
 //!
-//! * A [`LogWrite`] must be fsynced completely before [`Input::Persisted`] reports it. Execute its parts in field order, and
-//!   writes in id order. For group commit, fsync several writes together and report only the last.
-//! * Never retry a failed write or fsync, because the content of the disk is then unknown. Step with [`Input::StorageFailed`],
-//!   deliver the resulting replies, drop the engine and recover from disk.
-//! * A snapshot must be durable before [`Input::SnapshotBuilt`] or [`Input::SnapshotInstalled`] reports it, because log
-//!   compaction then purges entries up to the snapshot.
-//! * The state machine need not be durable: entries after [`Recovered::applied`] are applied again on restart. A durable one
-//!   must store its state and [`applied_state`](crate::ApplyBatch::applied_state) in one transaction.
+//! * A [`LogWrite`] must be fsynced completely before [`Input::Persisted`] reports it. Execute its parts in
+//!   field order, and writes in id order. For group commit, fsync several writes together and report only the
+//!   last.
+//! * Never retry a failed write or fsync, because the content of the disk is then unknown. Step with
+//!   [`Input::StorageFailed`], deliver the resulting replies, drop the engine and recover from disk.
+//! * A snapshot must be durable before [`Input::SnapshotBuilt`] or [`Input::SnapshotInstalled`] reports it,
+//!   because log compaction then purges entries up to the snapshot.
+//! * The state machine need not be durable: entries after [`Recovered::applied`] are applied again on
+//!   restart. A durable one must store its state and [`applied_state`](crate::ApplyBatch::applied_state) in
+//!   one transaction.
 //! * The [commit index](LogWrite::commit) is a hint; losing it costs time, not data.
 //!
 //! # Outcomes of writes and reads
 //!
-//! Register each request with [`Requests::write`] or [`Requests::add`]. Its caller gets exactly one [`Outcome`]: a write is applied, is
-//! never applied, or its outcome is unknown. That holds on a follower too, and whatever the order of the messages.
+//! Register each request with [`Requests::write`] or [`Requests::add`]. Its caller gets exactly
+//! one [`Outcome`]: a write is applied, is never applied, or its outcome is unknown. That holds on a follower
+//! too, and whatever the order of the messages.
 //!
-//! The replies alone do not tell that. [`Reply::Appended`] only gives the log id of the first command. A command has succeeded if the entry
-//! applied at its index has that term; with another term it will never be applied. On a follower, that entry may be applied before a slow reply
-//! arrives, or arrive within a snapshot. [`Reply::NotLeader`] and [`Reply::Busy`] mean that nothing was appended. A read may be served once the
-//! index in its [`Reply::ReadReady`] is applied.
+//! The replies alone do not tell that. [`Reply::Appended`] only gives the log id of the first command. A
+//! command has succeeded if the entry applied at its index has that term; with another term it will never be
+//! applied. On a follower, that entry may be applied before a slow reply arrives, or arrive within a
+//! snapshot. [`Reply::NotLeader`] and [`Reply::Busy`] mean that nothing was appended. A read may be served
+//! once the index in its [`Reply::ReadReady`] is applied.
 //!
 //! # Snapshots
 //!
 //! Snapshots may be large, so they travel separately from messages:
 //!
-//! 1. On [`SnapshotEffect::Send`], send an [`InstallSnapshot`](crate::InstallSnapshot) with the effect's term and recipient, and
-//!    the bytes of the current snapshot.
-//! 2. The receiver keeps the bytes with [its caller](Requests::caller), and steps with [`Input::InstallSnapshot`]. It installs them when its engine returns
-//!    [`SnapshotEffect::Install`] for that request.
-//! 3. The receiver's [`Reply::InstallFinished`] becomes the sender's [`Input::SnapshotSent`]. Use `None` if no response arrives.
+//! 1. On [`SnapshotEffect::Send`], send an [`InstallSnapshot`](crate::InstallSnapshot) with the effect's term
+//!    and recipient, and the bytes of the current snapshot.
+//! 2. The receiver keeps the bytes with [its caller](Requests::caller), and steps with
+//!    [`Input::InstallSnapshot`]. It installs them when its engine returns [`SnapshotEffect::Install`] for
+//!    that request.
+//! 3. The receiver's [`Reply::InstallFinished`] becomes the sender's [`Input::SnapshotSent`]. Use `None` if
+//!    no response arrives.
 //!
-//! Transfer timeouts and resumption are the driver's job: the engine rejects every [`SnapshotPart`](crate::wire::SnapshotPart) but the
-//! first. [`SnapshotEffect::Discard`] cancels a transfer; a cancelled installation still needs its completion. Report failures with
-//! [`Input::SnapshotBuildFailed`], [`Input::SnapshotUnreadable`] and [`Input::SnapshotInstalled`]. A failed installation must leave
-//! the state unchanged.
+//! Transfer timeouts and resumption are the driver's job: the engine rejects every
+//! [`SnapshotPart`](crate::wire::SnapshotPart) but the first. [`SnapshotEffect::Discard`] cancels a transfer;
+//! a cancelled installation still needs its completion. Report failures with [`Input::SnapshotBuildFailed`],
+//! [`Input::SnapshotUnreadable`] and [`Input::SnapshotInstalled`]. A failed installation must leave the state
+//! unchanged.
 //!
 //! # Recovery
 //!
-//! A crash can leave the state machine older than its snapshot, or the log shorter than an installed snapshot. At every start, describe the
-//! stores to [`Recovery::plan`], make the repairs that it names, and call [`Recovery::start`]. It rejects stores that have lost data.
+//! A crash can leave the state machine older than its snapshot, or the log shorter than an installed
+//! snapshot. At every start, describe the stores to [`Recovery::plan`], make the repairs that it names, and
+//! call [`Recovery::start`]. It rejects stores that have lost data.
 //!
-//! The plan reads the whole log. To avoid that, make those two repairs yourself: restore the snapshot, and reset the log to start after it. Then
-//! fill in [`Recovered`] from an index, and pass it to [`Engine::new`]. Also call [`Engine::restore_log_sizes`], or a node that restarts often
-//! never reaches its snapshot threshold in bytes.
+//! The plan reads the whole log. To avoid that, make those two repairs yourself: restore the snapshot, and
+//! reset the log to start after it. Then fill in [`Recovered`] from an index, and pass it to [`Engine::new`].
+//! Also call [`Engine::restore_log_sizes`], or a node that restarts often never reaches its snapshot
+//! threshold in bytes.
 //!
 //! # Store id and seed
 //!
-//! The engine has no source of randomness, and **safety depends on two random values**. [`Recovery::plan`] draws both from the
-//! source that you pass. A driver that calls [`Engine::new`] must supply them:
+//! The engine has no source of randomness, and **safety depends on two random values**. [`Recovery::plan`]
+//! draws both from the source that you pass. A driver that calls [`Engine::new`] must supply them:
 //!
 //! | value | duty | otherwise |
 //! | --- | --- | --- |
 //! | [store id](crate::HardState::store) | If the log storage is empty, draw one, and fsync it in the hard state before [`Engine::new`]. Never derive it from the node id | `Engine::new` rejects a missing id. With a repeated one, a node that has lost its disk passes for the member that it was. It votes without the entries that it had acknowledged, so a leader can be elected that lacks committed entries. Two clusters can also add the same node |
 //! | [seed](Recovered::seed) | Draw a new one at every start | Request ids repeat, so a response from before a restart completes a new request. A write that was never appended can count as applied, and a read can be stale |
 //!
-//! Draw the cluster id of [`Input::Initialize`] at random too. A simulation may take all three from a seeded generator.
+//! Draw the cluster id of [`Input::Initialize`] at random too. A simulation may take all three from a seeded
+//! generator.
 //!
 //! # Other duties of the driver
 //!
 //! * Admission limits and their timeouts. The engine ignores these settings of [`Config`](crate::Config):
 //!   `command_bytes_max`, `receive_bytes_max`, `write_outcome_timeout_ms`, `metrics_interval_ms`,
-//!   `load_control`, `follower_batching_ms`, `compare_interval_ms`,
-//!   `snapshot_progress_timeout_ms`, `snapshots_max`, `snapshots_per_peer_max` and
-//!   `snapshot_bytes_per_second_max`. Of these, [`Requests`] observes the timeout for the outcome of a write. The driver also bounds
-//!   how long a peer may take to install a snapshot.
-//! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety needs no clock.
+//!   `load_control`, `follower_batching_ms`, `compare_interval_ms`, `snapshot_progress_timeout_ms`,
+//!   `snapshots_max`, `snapshots_per_peer_max` and `snapshot_bytes_per_second_max`. Of these, [`Requests`]
+//!   observes the timeout for the outcome of a write. The driver also bounds how long a peer may take to
+//!   install a snapshot.
+//! * With leases, reporting a paused or jumping clock with [`Input::ClockJumped`]. Without leases, safety
+//!   needs no clock.
 //! * Keeping bulk data from delaying heartbeats, as a [`RaftNetwork`](crate::RaftNetwork) does.
 //! * Dropping the engine after a panic.
-//! * Identifying senders. The network must not deliver messages addressed to another node or cluster. Send the node's own address with
-//!   each message and snapshot, and pass it to the recipient's [`Engine::set_return_address`].
+//! * Identifying senders. The network must not deliver messages addressed to another node or cluster. Send
+//!   the node's own address with each message and snapshot, and pass it to the recipient's
+//!   [`Engine::set_return_address`].
 //!
 //! # A complete node
 //!
@@ -268,7 +284,7 @@ mod tests {
         config.retain(|name| name != "tuning");
         assert!(20 <= config.len(), "{config:?}");
         // The engine reads some settings through methods of the configuration.
-        let mut engine = source("config/held_log.rs");
+        let mut engine = source("config/retained_log.rs");
         engine += source("config.rs").split_once("\nimpl Config {").expect("it has methods").1;
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine")];
         while let Some(path) = paths.pop() {

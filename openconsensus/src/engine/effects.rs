@@ -36,7 +36,8 @@ pub struct SnapshotId(pub u64);
 pub struct Effects<C: TypeConfig> {
     /// What to write to the log storage.
     pub write: Option<LogWrite<C>>,
-    /// Messages to send now, each with its recipient. [`Engine::address`](super::Engine::address) tells where that is.
+    /// Messages to send now, each with its recipient. [`Engine::address`](super::Engine::address) tells where
+    /// that is.
     pub messages: Vec<(C::NodeId, Message<C>)>,
     /// Replies to deliver now.
     pub replies: Vec<(RequestId, Reply<C>)>,
@@ -44,7 +45,8 @@ pub struct Effects<C: TypeConfig> {
     pub reads: Vec<LogRead>,
     /// Entries to apply. They are committed and locally durable.
     pub apply: Option<Apply<C>>,
-    /// Snapshots to build, send, install or cancel. Queue them for the state machine *after* this and all earlier `apply`.
+    /// Snapshots to build, send, install or cancel. Queue them for the state machine *after* this and all
+    /// earlier `apply`.
     pub snapshots: Vec<SnapshotEffect<C>>,
     /// Every change of this node's leadership, in order, even if it began and ended since the last call.
     pub leadership: Vec<LeadershipEvent>,
@@ -81,8 +83,8 @@ impl<C: TypeConfig> Effects<C> {
     }
 }
 
-/// A write to the log storage. Its parts must become durable **in declaration order**, and before the next write.
-/// Adjacent appends may be merged.
+/// A write to the log storage. Its parts must become durable **in declaration order**, and before the next
+/// write. Adjacent appends may be merged.
 #[derive(Clone, Debug)]
 pub struct LogWrite<C: TypeConfig> {
     /// The id to report in [`Input::Persisted`](super::Input::Persisted).
@@ -91,7 +93,8 @@ pub struct LogWrite<C: TypeConfig> {
     pub hard_state: Option<HardState<C>>,
     /// Remove the entries at and after this index.
     pub truncate: Option<Index>,
-    /// Purge the log up to and including this entry. If it is at or beyond the last entry, the log becomes empty and continues after it.
+    /// Purge the log up to and including this entry. If it is at or beyond the last entry, the log becomes
+    /// empty and continues after it.
     pub purge: Option<LogId>,
     /// Append these entries.
     pub append: Entries<C>,
@@ -100,7 +103,8 @@ pub struct LogWrite<C: TypeConfig> {
 }
 
 /// A read of entries that a peer needs and that are no longer in memory. Complete it with
-/// [`Input::LogRead`](super::Input::LogRead). The engine repeats an overdue read with the same id, and uses the first result.
+/// [`Input::LogRead`](super::Input::LogRead). The engine repeats an overdue read with the same id, and uses
+/// the first result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRead {
     /// The effect id.
@@ -111,7 +115,8 @@ pub struct LogRead {
     pub bytes_max: u64,
 }
 
-/// Committed entries for the state machine. If `entries` is empty, read `range` from the log storage in batches.
+/// Committed entries for the state machine. If `entries` is empty, read `range` from the log storage in
+/// batches.
 #[derive(Clone, Debug)]
 pub struct Apply<C: TypeConfig> {
     /// The indexes to apply. They directly follow the previous range or installed snapshot.
@@ -129,7 +134,8 @@ pub enum SnapshotEffect<C: TypeConfig> {
         /// The effect id.
         id: SnapshotId,
     },
-    /// Send the current snapshot to a peer. Complete with [`Input::SnapshotSent`](super::Input::SnapshotSent), or with
+    /// Send the current snapshot to a peer. Complete with
+    /// [`Input::SnapshotSent`](super::Input::SnapshotSent), or with
     /// [`Input::SnapshotUnreadable`](super::Input::SnapshotUnreadable) if it is corrupt or missing.
     Send {
         /// The effect id.
@@ -142,7 +148,8 @@ pub enum SnapshotEffect<C: TypeConfig> {
         recipient: Recipient,
     },
     /// Install the snapshot that arrived with `request`. Complete with
-    /// [`Input::SnapshotInstalled`](super::Input::SnapshotInstalled). The engine applies no entries until then.
+    /// [`Input::SnapshotInstalled`](super::Input::SnapshotInstalled). The engine applies no entries until
+    /// then.
     Install {
         /// The effect id.
         id: SnapshotId,
@@ -162,9 +169,10 @@ pub enum SnapshotEffect<C: TypeConfig> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Reply<C: TypeConfig> {
-    /// The leader has appended the commands of a `Write`, consecutively from `first`. A command has succeeded if the entry
-    /// applied at its index has the same term. With another term it will never be applied. On a follower, that entry may have been
-    /// applied already. [`Requests`](super::driving::Requests) tells the outcome.
+    /// The leader has appended the commands of a `Write`, consecutively from `first`. A command has succeeded
+    /// if the entry applied at its index has the same term. With another term it will never be applied. On a
+    /// follower, that entry may have been applied already. [`Requests`](super::driving::Requests) tells the
+    /// outcome.
     Appended {
         /// The entry of the first command.
         first: LogId,
@@ -174,8 +182,9 @@ pub enum Reply<C: TypeConfig> {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// The commands of a `Write` were not appended and never will be: too much of the leader's log is uncommitted or not yet
-    /// durable. Retry once [`Engine::holds_writes`](super::Engine::holds_writes) is false.
+    /// The commands of a `Write` were not appended and never will be: too much of the leader's log is
+    /// uncommitted or not yet durable. Retry once [`Engine::holds_writes`](super::Engine::holds_writes) is
+    /// false.
     Busy {
         /// Bytes of such entries.
         bytes: u64,
@@ -237,8 +246,8 @@ pub enum Reply<C: TypeConfig> {
     PurgeFailed(PurgeError),
     /// The response for the leader that sent a snapshot.
     InstallFinished(InstallSnapshotResponse),
-    /// The commands of a `Write` were not appended and never will be: a member may lack their schema version. Only the engine of a
-    /// [`Raft`](crate::Raft) checks that.
+    /// The commands of a `Write` were not appended and never will be: a member may lack their schema version.
+    /// Only the engine of a [`Raft`](crate::Raft) checks that.
     SchemaUnsupported {
         /// The highest version among the commands.
         version: u32,

@@ -1,4 +1,5 @@
-//! The optional features. They can delay or choose among the steps of the protocol, but cannot write its state.
+//! The optional features. They can delay or choose among the steps of the protocol, but cannot write its
+//! state.
 
 pub(super) mod awaited_transfer;
 pub(super) mod catch_up;

@@ -1,4 +1,5 @@
-//! State fingerprints for model checkers. They mirror the engine's internals, so they are not part of the stable API.
+//! State fingerprints for model checkers. They mirror the engine's internals, so they are not part of the
+//! stable API.
 
 use std::hash::{Hash, Hasher};
 use std::mem::discriminant;
@@ -14,15 +15,16 @@ use super::{Engine, Role};
 
 /// Hashes engines and their messages, so that a model checker recognizes states that it has visited.
 ///
-/// Two engines with the same configuration and fingerprint behave alike from then on, provided that time advances in
-/// only two ways:
+/// Two engines with the same configuration and fingerprint behave alike from then on, provided that time
+/// advances in only two ways:
 ///
 /// * in a large step, of at least the [`horizon`](Self::new);
-/// * in a small step, of at least the heartbeat interval. All small steps between two large ones must add up to less
-///   than every other timeout.
+/// * in a small step, of at least the heartbeat interval. All small steps between two large ones must add up
+///   to less than every other timeout.
 ///
-/// A past time is then either recent or infinitely long ago, and the exact deadline of an election does not matter. So
-/// the fingerprint omits the random number generator. It also omits the counters, which affect no decision.
+/// A past time is then either recent or infinitely long ago, and the exact deadline of an election does not
+/// matter. So the fingerprint omits the random number generator. It also omits the counters, which affect no
+/// decision.
 ///
 /// Node ids are hashed through `name`. Permuting the names gives the fingerprint of a symmetric state.
 pub struct Fingerprint<'a, C: TypeConfig> {
@@ -40,8 +42,9 @@ pub trait Fingerprinted<C: TypeConfig> {
     fn fingerprint(&self, to: &mut Fingerprint<'_, C>);
 }
 
-/// Implements [`Fingerprinted`] for a struct. Each field is listed under the method of [`Fingerprint`] that hashes it,
-/// as in `fingerprint!(LeaderContact<C> { node: leader; past: at })`. Omitting a field is a compile error.
+/// Implements [`Fingerprinted`] for a struct. Each field is listed under the method of [`Fingerprint`] that
+/// hashes it, as in `fingerprint!(LeaderContact<C> { node: leader; past: at })`. Omitting a field is a
+/// compile error.
 macro_rules! fingerprint {
     ($type:ty { $($method:ident: $($field:ident),+);+ }) => {
         impl<C> $crate::engine::fingerprint::Fingerprinted<C> for $type
@@ -138,8 +141,8 @@ impl<'a, C: TypeConfig> Fingerprint<'a, C> {
         deadlines.iter().for_each(|at| self.deadline(at));
     }
 
-    /// Hashes a write id relative to the staged write. Only the order of writes matters, and all durable ones are
-    /// equivalent.
+    /// Hashes a write id relative to the staged write. Only the order of writes matters, and all durable ones
+    /// are equivalent.
     pub(super) fn write(&mut self, write: &(impl Into<Option<WriteId>> + Copy)) {
         let [done, next] = self.writes;
         let write: Option<WriteId> = (*write).into();

@@ -1,8 +1,10 @@
-//! Moves a stopped cluster of another library in place: compares the reports of its replicas, and derives the start of their logs.
+//! Moves a stopped cluster of another library in place: compares the reports of its replicas, and derives the
+//! start of their logs.
 //!
-//! Each replica decides alone, from the same reports, so the first entry is equal on all without a leader. The cluster id is a hash of the
-//! reports, so replicas that were given different ones reject each other. And the first election needs the votes of all, so no part of them
-//! can serve: not even a majority that was wiped later, and has imported the old data again.
+//! Each replica decides alone, from the same reports, so the first entry is equal on all without a leader.
+//! The cluster id is a hash of the reports, so replicas that were given different ones reject each other. And
+//! the first election needs the votes of all, so no part of them can serve: not even a majority that was
+//! wiped later, and has imported the old data again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +19,8 @@ use super::{LogWrite, WriteId};
 /// What one replica of a stopped cluster holds. Every replica needs the reports of all, to
 /// [move in place](crate::guide::existing_data#moving-a-cluster-in-place).
 ///
-/// [`report_replica`](crate::report_replica) returns one. A driver of an [`Engine`](super::Engine) fills in the fields, and calls
-/// [`import`](Self::import).
+/// [`report_replica`](crate::report_replica) returns one. A driver of an [`Engine`](super::Engine) fills in
+/// the fields, and calls [`import`](Self::import).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -33,7 +35,8 @@ pub struct ReplicaReport<C: TypeConfig> {
     pub id: C::NodeId,
     /// Its address in the new cluster.
     pub node: C::Node,
-    /// All replicas of the old cluster, which become the voters. One that is left out may have the only copy of a write.
+    /// All replicas of the old cluster, which become the voters. One that is left out may have the only copy
+    /// of a write.
     pub replicas: BTreeSet<C::NodeId>,
     /// The [store id](super::driving#store-id-and-seed) that is saved in its new, empty log.
     pub store: StoreId,
@@ -46,15 +49,17 @@ pub struct ReplicaReport<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> ReplicaReport<C> {
-    /// Checks that the replicas agree, and returns the write that makes node `id` a member of their new cluster. It is
-    /// [`import_replica`](crate::import_replica) without I/O.
+    /// Checks that the replicas agree, and returns the write that makes node `id` a member of their new
+    /// cluster. It is [`import_replica`](crate::import_replica) without I/O.
     ///
-    /// `log` describes the node's new log. `applied` and `digest` describe its state now, which must be durable. Execute the write before
-    /// the [start](super::driving::Recovery), and report no completion. After a crash, call this again before the start.
+    /// `log` describes the node's new log. `applied` and `digest` describe its state now, which must be
+    /// durable. Execute the write before the [start](super::driving::Recovery), and report no completion.
+    /// After a crash, call this again before the start.
     ///
     /// # Errors
     ///
-    /// [`RepairError::ReplicasDiffer`], [`RepairError::Reports`], [`RepairError::AlreadyInitialized`] and [`RepairError::TermTooHigh`].
+    /// [`RepairError::ReplicasDiffer`], [`RepairError::Reports`], [`RepairError::AlreadyInitialized`] and
+    /// [`RepairError::TermTooHigh`].
     pub fn import(
         id: C::NodeId,
         reports: &[Self],
@@ -79,7 +84,8 @@ impl<C: TypeConfig> ReplicaReport<C> {
         // No leader has this term, because every node campaigns in a later one.
         let log_id = LogId { term: own.last.term + 1, index: own.last.index + 1 };
         let time = reports.values().map(|report| report.time).fold(LogTime::ZERO, LogTime::max);
-        // A node that starts after only a part of the write may vote. The claim keeps it in this cluster, and a repetition keeps its vote.
+        // A node that starts after only a part of the write may vote. The claim keeps it in this cluster, and
+        // a repetition keeps its vote.
         let hard_state = HardState { term: saved.term.max(log_id.term), cluster, ..saved };
         Ok(LogWrite {
             id: WriteId::default(),
@@ -109,7 +115,8 @@ impl<C: TypeConfig> ReplicaReport<C> {
 
 type Reports<'a, C> = BTreeMap<<C as TypeConfig>::NodeId, &'a ReplicaReport<C>>;
 
-/// Fails if the stores belong to a cluster. An interrupted import may have purged the log, but has appended nothing.
+/// Fails if the stores belong to a cluster. An interrupted import may have purged the log, but has appended
+/// nothing.
 pub(crate) fn check_unused<C: TypeConfig>(
     log: &LogState<C>,
     applied: &AppliedState<C>,
@@ -158,7 +165,8 @@ fn complete<C: TypeConfig>(
     }
 }
 
-/// Names the replicas that differ from the one that has applied the most. Only in a tie does it matter how many agree.
+/// Names the replicas that differ from the one that has applied the most. Only in a tie does it matter how
+/// many agree.
 fn check_agreement<C: TypeConfig>(reports: &Reports<'_, C>) -> Result<(), RepairError> {
     let state = |report: &ReplicaReport<C>| (report.last, report.digest);
     let copies = |of: &ReplicaReport<C>| reports.values().filter(|it| state(it) == state(of)).count();
@@ -184,7 +192,8 @@ fn cluster_of<C: TypeConfig>(reports: &Reports<'_, C>) -> ClusterId {
     for ReplicaReport { id, node, store, last, time, digest, .. } in reports.values() {
         let numbers =
             [store.bits(), digest.bits(), last.term.into(), last.index.into(), time.as_millis().into()];
-        // Otherwise replicas could have different memberships under one log id. A map in an address may print its entries in any order.
+        // Otherwise replicas could have different memberships under one log id. A map in an address may print
+        // its entries in any order.
         for part in format!("{node:?}").split(['{', ',', '}']) {
             hash.add_row(&[id.to_string().as_bytes(), part.trim().as_bytes()]);
         }

@@ -10,8 +10,8 @@ use super::Engine;
 use super::protocol::leader::Leader;
 
 impl<C: TypeConfig> Engine<C> {
-    /// The node's metrics. `queues` covers only the engine's queues, and a driver adds its own. `fatal` is always
-    /// `None`, because only the driver knows the cause of a failure.
+    /// The node's metrics. `queues` covers only the engine's queues, and a driver adds its own. `fatal` is
+    /// always `None`, because only the driver knows the cause of a failure.
     pub fn metrics(&self, now: Instant) -> RaftMetrics<C> {
         RaftMetrics {
             id: self.id(),

@@ -1,7 +1,9 @@
-//! The Raft protocol: all code that can change a node's term, vote, role, log, commit index or quorum evidence.
+//! The Raft protocol: all code that can change a node's term, vote, role, log, commit index or quorum
+//! evidence.
 //!
-//! That state is in the private fields of [`Engine`], which only this module and its children can reach. The optional
-//! features are siblings of this module. They read the state through [`status`], and act through the [`boundary`].
+//! That state is in the private fields of [`Engine`], which only this module and its children can reach. The
+//! optional features are siblings of this module. They read the state through [`status`], and act through the
+//! [`boundary`].
 
 mod addresses;
 mod alone;
@@ -59,7 +61,7 @@ use forward::Forwarded;
 use forward::number::Numbering;
 use leader::Leader;
 use log::Log;
-use log::writes::{HeldReply, Writes};
+use log::writes::{DeferredReply, Writes};
 use membership::Removal;
 use membership::change::PendingChange;
 use membership::claim::Claim;
@@ -74,8 +76,8 @@ use snapshot::Snapshots;
 
 /// The Raft algorithm of one node, as a sans-I/O state machine.
 ///
-/// It owns the term, vote, role, log view, commit index and membership. Several [`step`](Self::step)s before one
-/// [`take_effects`](Self::take_effects) form a batch.
+/// It owns the term, vote, role, log view, commit index and membership. Several [`step`](Self::step)s before
+/// one [`take_effects`](Self::take_effects) form a batch.
 #[doc(alias("RawNode", "sans-io"))]
 #[derive(Clone, Debug)]
 pub struct Engine<C: TypeConfig> {
@@ -101,7 +103,8 @@ pub struct Engine<C: TypeConfig> {
     writes: Writes<C>,
     stall_timeout: StallTimeout,
     snapshots: Snapshots<C>,
-    /// Local reads that wait for a leader or its response, in order of arrival. A leader's are in [`Leader::reads`].
+    /// Local reads that wait for a leader or its response, in order of arrival. A leader's are in
+    /// [`Leader::reads`].
     reads: Vec<PendingRead>,
     /// The lease promise to a leader. It is not part of `role`, because it survives changes of role and term.
     promise: Option<Box<Promise<C>>>,
@@ -117,7 +120,8 @@ pub struct Engine<C: TypeConfig> {
     /// The changes of local clients that may turn out to hold already.
     repetitions: Vec<Repetition<C>>,
     removal: Removal,
-    /// The latest leader that has shown its store, because the membership records its id as that of a former member.
+    /// The latest leader that has shown its store, because the membership records its id as that of a former
+    /// member.
     returned_leader: Option<Box<(C::NodeId, StoreId)>>,
     /// The peers of a node that has started as the only voter, until they [accept its membership](old_copy).
     unconfirmed_peers: BTreeSet<C::NodeId>,
@@ -135,14 +139,15 @@ pub struct Engine<C: TypeConfig> {
     logged_rejected_sender: Option<Box<(RejectedSender<C>, Instant)>>,
     /// The time of the latest [`Input::CallRejected`].
     rejected_call_at: Option<Instant>,
-    /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store since.
+    /// A misaddressed message has shown that this node has lost data, and no leader has addressed its store
+    /// since.
     is_loss_revealed: bool,
     /// See [`HardState::disputed_at`].
     disputed_at: Option<Index>,
     /// Replies that wait for a write to become durable.
-    held_replies: Vec<HeldReply<C>>,
-    /// The latest id given to a campaign, read or snapshot. Ids expose stale responses. They start at random, so that a response
-    /// to a request from before a restart matches no new request.
+    deferred_replies: Vec<DeferredReply<C>>,
+    /// The latest id given to a campaign, read or snapshot. Ids expose stale responses. They start at random,
+    /// so that a response to a request from before a restart matches no new request.
     last_id: u64,
     /// A random id that distinguishes this process's forwarded requests from those sent before a restart.
     process: u64,
@@ -157,8 +162,8 @@ pub struct Engine<C: TypeConfig> {
     commit_delay: Duration,
     /// See [`defer_applies`](Self::defer_applies).
     defers_applies: bool,
-    /// When this node campaigns despite that pause. Set once another voter has asked for its vote, until a leader is
-    /// known.
+    /// When this node campaigns despite that pause. Set once another voter has asked for its vote, until a
+    /// leader is known.
     pause_yields_at: Option<Instant>,
     /// The log storage has failed. The engine sends no more messages, and fails all requests.
     failed: bool,
@@ -191,12 +196,13 @@ fingerprint! { Engine<C> {
     node_set: unconfirmed_peers;
     deadline: pause_yields_at;
     part: role, log, writes, snapshots, compaction, timers, quiescence, policy;
-    parts: reads, promise, forwarded, changes, repetitions, awaited_transfers, joining, claim, held_replies, final_commit;
+    parts: reads, promise, forwarded, changes, repetitions, awaited_transfers, joining, claim, deferred_replies, final_commit;
     // After start-up, randomness only sets election timeouts. A rejected sender only prevents a bootstrap.
-    // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares states, and serves a host.
-    // A revealed loss is only reported. No model removes enough members for their order to matter, or has a start wait.
-    // A conflict also changes the hard state.
-    // The stall timeout only delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps and addresses affect no decision.
+    // Ids count up from `process`. Only the driver checks schemas and codecs, defers applies, compares
+    // states, and serves a host. A revealed loss is only reported. No model removes enough members for their
+    // order to matter, or has a start wait. A conflict also changes the hard state. The stall timeout only
+    // delays a step-down, and a leader that has yet to show its store only a catch-up. Timestamps and
+    // addresses affect no decision.
     nothing: config, commit_delay, rng, counters, effects, dirty, is_steady, rejected_sender, logged_rejected_sender, process,
         schemas, codecs, defers_applies, is_loss_revealed, forward_latency, former_members, waiting_bootstraps,
         rations_catch_up, always_forwards, stall_timeout, clock, returned_leader, rejected_call_at, conflict, return_addresses
@@ -205,11 +211,11 @@ fingerprint! { Engine<C> {
 /// Why the driver should queue writes for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteHold {
-    /// A leadership transfer is due or in progress, a witness leads, or this node has woken from quiescence and awaits its leader.
-    /// Also while the only voter awaits its first election after a start.
+    /// A leadership transfer is due or in progress, a witness leads, or this node has woken from quiescence
+    /// and awaits its leader. Also while the only voter awaits its first election after a start.
     Transfer,
-    /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer replicas than configured.
-    /// The leader still accepts local writes, and rejects forwarded ones.
+    /// The cluster is bootstrapping and its future voters are catching up, so a write would have fewer
+    /// replicas than configured. The leader still accepts local writes, and rejects forwarded ones.
     #[doc(alias = "bootstrap")]
     Founding,
     /// Entries that are uncommitted or not locally durable, including those of earlier leaders, have reached
@@ -253,15 +259,16 @@ pub(super) struct LeaderContact<C: TypeConfig> {
 fingerprint!(LeaderContact<C> { node: leader; past: at });
 
 impl<C: TypeConfig> Engine<C> {
-    /// Starts a follower from the recovered state. The first leader of a [split-off](crate::AppliedState::split_off) group
-    /// instead leads as soon as its first write is durable. A sole voter campaigns after the [start wait](Self::set_start_wait).
+    /// Starts a follower from the recovered state. The first leader of a
+    /// [split-off](crate::AppliedState::split_off) group instead leads as soon as its first write is durable.
+    /// A sole voter campaigns after the [start wait](Self::set_start_wait).
     ///
     /// Safety requires [a store id and a new seed](super::driving#store-id-and-seed) in `recovered`.
     ///
     /// # Errors
     ///
-    /// `recovered` is inconsistent, so that the node has lost durable state and must not vote. Or its log is empty, and it has no store id.
-    /// Or the node is [fenced](HardState::superseded_by).
+    /// `recovered` is inconsistent, so that the node has lost durable state and must not vote. Or its log is
+    /// empty, and it has no store id. Or the node is [fenced](HardState::superseded_by).
     pub fn new(config: ValidConfig, mut recovered: Recovered<C>, now: Instant) -> Result<Self, String> {
         let (log, is_split_off) = Self::validate(&config, &mut recovered)?;
         let (policy, mut rng) = (Policy::new(now, &log), Rng::new(recovered.seed));
@@ -310,7 +317,7 @@ impl<C: TypeConfig> Engine<C> {
             rejected_call_at: None,
             is_loss_revealed: false,
             disputed_at: recovered.hard_state.disputed_at,
-            held_replies: Vec::new(),
+            deferred_replies: Vec::new(),
             timers: Timers::default(),
             rng,
             last_id,
@@ -333,7 +340,8 @@ impl<C: TypeConfig> Engine<C> {
         Ok(engine.begin(now, is_split_off))
     }
 
-    /// Returns the log, and whether this is the first start in a split-off group, whose hard state it fills in.
+    /// Returns the log, and whether this is the first start in a split-off group, whose hard state it fills
+    /// in.
     fn validate(config: &ValidConfig, recovered: &mut Recovered<C>) -> Result<(Log<C>, bool), String> {
         let first_hard_state = recovered.first_hard_state();
         recovered.hard_state = first_hard_state.unwrap_or(recovered.hard_state);
@@ -361,16 +369,18 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.set_start_wait(now, self.config.start_wait(RECONNECT_DELAY));
         self.recover_claim(now);
-        self.hold_recovered_log();
+        self.retain_recovered_log();
         self.wake_others();
         self.check_now();
         self
     }
 
-    /// Supplies the sizes of the recovered entries, which otherwise count as zero towards the limits in bytes. `runs` divides the log
-    /// into consecutive runs, each with its last index and its bytes. Estimates suffice.
+    /// Supplies the sizes of the recovered entries, which otherwise count as zero towards the limits in
+    /// bytes. `runs` divides the log into consecutive runs, each with its last index and its bytes. Estimates
+    /// suffice.
     ///
-    /// Call it before the first step. It ignores runs that are out of order or outside the log, and does nothing once sizes are known.
+    /// Call it before the first step. It ignores runs that are out of order or outside the log, and does
+    /// nothing once sizes are known.
     pub fn restore_log_sizes(&mut self, runs: &[(Index, u64)]) {
         self.log.restore_sizes(runs);
         self.dirty = Dirty::All;
@@ -460,8 +470,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The latest time at which to step with [`Input::Timeout`]. An earlier timeout is harmless, and any step may
-    /// change the deadline. `None` on an idle quiesced leader, and after [`Input::StorageFailed`].
+    /// The latest time at which to step with [`Input::Timeout`]. An earlier timeout is harmless, and any step
+    /// may change the deadline. `None` on an idle quiesced leader, and after [`Input::StorageFailed`].
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next()
     }
@@ -500,12 +510,13 @@ impl<C: TypeConfig> Engine<C> {
         while let Some(timer) = self.timers.take_due(now) {
             match timer {
                 Timer::Start => self.end_start_wait(now),
-                Timer::Call => self.call_voters(now),
+                Timer::Call => self.contact_voters(now),
                 Timer::Election => self.on_election_timeout(now),
                 Timer::Tick if self.as_leader().is_some() => self.tick(now),
                 Timer::Tick => self.tick_follower(now),
                 Timer::Read => self.on_read_timeout(now),
-                // The collection of effects that follows builds the snapshot, or expires this node's own requests.
+                // The collection of effects that follows builds the snapshot, or expires this node's own
+                // requests.
                 Timer::Snapshot => {}
                 Timer::Write => self.stop_holding_requests(now),
                 Timer::Transfer if self.as_leader().is_some() => self.on_drain_timeout(now),
@@ -530,9 +541,9 @@ impl<C: TypeConfig> Engine<C> {
         });
         self.stop_if_in_conflict();
         self.log_disk_recovery(now, was_stalled);
-        if !self.held_replies.is_empty() {
+        if !self.deferred_replies.is_empty() {
             let writes = &self.writes;
-            let done = self.held_replies.extract_if(.., |held| writes.is_done(held.until));
+            let done = self.deferred_replies.extract_if(.., |held| writes.is_done(held.until));
             self.effects.replies.extend(done.map(|held| (held.request, held.reply)));
         }
         if was_saving_vote && !self.is_saving_vote() {
@@ -565,7 +576,7 @@ impl<C: TypeConfig> Engine<C> {
         if self.writes.is_done(until) {
             self.reply(request, reply);
         } else {
-            self.held_replies.push(HeldReply { until, request, reply, failure });
+            self.deferred_replies.push(DeferredReply { until, request, reply, failure });
         }
     }
 

@@ -119,7 +119,8 @@ impl Timers {
     }
 }
 
-/// The engine's only source of randomness. SplitMix64 is small, fast, and good enough to spread election timeouts.
+/// The engine's only source of randomness. SplitMix64 is small, fast, and good enough to spread election
+/// timeouts.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Rng {
     state: u64,

@@ -6,7 +6,8 @@ use crate::types::{Entry, Payload, TypeConfig};
 
 use super::{Chunk, Entries, Repr, check_order, encoded};
 
-/// The entries of one allocation, with a summary that is computed once, so that users of a view need not scan it.
+/// The entries of one allocation, with a summary that is computed once, so that users of a view need not scan
+/// it.
 pub(super) struct Batch<C: TypeConfig> {
     pub(super) entries: List<C>,
     /// The sum of [`Entry::size_bytes`].
@@ -17,8 +18,8 @@ pub(super) struct Batch<C: TypeConfig> {
     pub(super) encoded: encoded::Cache,
 }
 
-/// A list that stores a single entry inline. A client that waits for each write produces such batches, and they then
-/// need only one allocation.
+/// A list that stores a single entry inline. A client that waits for each write produces such batches, and
+/// they then need only one allocation.
 pub(super) enum List<C: TypeConfig> {
     One([Entry<C>; 1]),
     Many(Vec<Entry<C>>),

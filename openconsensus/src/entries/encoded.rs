@@ -30,10 +30,10 @@ const IN_SESSION: u8 = 3;
 
 /// Consecutive entries, encoded as records.
 ///
-/// A record holds, in little-endian: the length of the rest (4 bytes), the kind (1 byte: 0 blank, 1 command, 2
-/// membership, 3 session command), the term (8 bytes), the timestamp in Unix milliseconds (8 bytes), and the
-/// [`EntryCodec`]'s payload. A session command's payload starts with the four 8-byte fields of [`SessionWrite`].
-/// Records have no index: the store or network records the first one.
+/// A record holds, in little-endian: the length of the rest (4 bytes), the kind (1 byte: 0 blank, 1 command,
+/// 2 membership, 3 session command), the term (8 bytes), the timestamp in Unix milliseconds (8 bytes), and
+/// the [`EntryCodec`]'s payload. A session command's payload starts with the four 8-byte fields of
+/// [`SessionWrite`]. Records have no index: the store or network records the first one.
 #[derive(Clone, Debug, Default)]
 pub struct EncodedEntries {
     parts: Parts,
@@ -76,7 +76,8 @@ impl EncodedEntries {
 }
 
 impl<C: TypeConfig> Entries<C> {
-    /// Encodes the entries. The result is cached per allocation, so the disk and all peers share one encoding.
+    /// Encodes the entries. The result is cached per allocation, so the disk and all peers share one
+    /// encoding.
     ///
     /// # Errors
     ///
@@ -150,8 +151,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Field<C, K> for Entry<C> {
 impl<C: TypeConfig> Chunk<C> {
     fn encoded<K: EntryCodec<C>>(&self) -> Result<Bytes, CodecError> {
         let entries = &self.batch.entries;
-        // The log store and the network ask at about the same time. The first caller encodes, and the others wait for
-        // its result.
+        // The log store and the network ask at about the same time. The first caller encodes, and the others
+        // wait for its result.
         let records = self
             .batch
             .encoded
@@ -210,7 +211,8 @@ fn encode<C: TypeConfig, K: EntryCodec<C>>(entries: &[Entry<C>], size: u64) -> R
             .map_err(|_| CodecError(format!("entry {} has {length} bytes: at most 4 GiB", entry.log_id)))?;
         out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     }
-    // The capacity was an estimate. Free the excess, which would otherwise stay allocated as long as the entries.
+    // The capacity was an estimate. Free the excess, which would otherwise stay allocated as long as the
+    // entries.
     out.shrink_to_fit();
     Ok(out.into())
 }

@@ -6,7 +6,8 @@ use crate::types::{Index, LogId, Membership, TypeConfig};
 
 use super::{Fatal, JoinError, LeaderHint, entry_or, hint};
 
-/// A rejected or unfinished membership change. Nothing changed, except with `StillCatchingUp` and possibly with `Unknown` and `Fatal`.
+/// A rejected or unfinished membership change. Nothing changed, except with `StillCatchingUp` and possibly
+/// with `Unknown` and `Fatal`.
 ///
 /// Treat a variant that you do not recognize as an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,8 +21,8 @@ use super::{Fatal, JoinError, LeaderHint, entry_or, hint};
 )]
 #[non_exhaustive]
 pub enum ChangeMembershipError<C: TypeConfig> {
-    /// Rejected: no leader is known, forwarding is off, or the call works only on the leader. Retry on `leader`, or
-    /// shortly.
+    /// Rejected: no leader is known, forwarding is off, or the call works only on the leader. Retry on
+    /// `leader`, or shortly.
     #[error(
         "only the leader can do this, and this node does not lead; {}; retry there, or in a moment",
         hint(leader)
@@ -30,15 +31,15 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// Where to retry.
         leader: Option<LeaderHint<C>>,
     },
-    /// Rejected: another change is not finished yet (one change at a time, Raft thesis 4.1). Wait until it commits, then check the
-    /// membership and retry.
+    /// Rejected: another change is not finished yet (one change at a time, Raft thesis 4.1). Wait until it
+    /// commits, then check the membership and retry.
     #[error("the membership change at {pending} is not finished yet; one change at a time, retry when it is")]
     InProgress {
         /// The pending membership entry.
         pending: LogId,
     },
-    /// Rejected: the leader has not committed an entry of its own term yet, and might not know the latest membership.
-    /// To add a node of an older schema, it must also have applied that entry. Retry in a moment.
+    /// Rejected: the leader has not committed an entry of its own term yet, and might not know the latest
+    /// membership. To add a node of an older schema, it must also have applied that entry. Retry in a moment.
     #[error(
         "a leader must commit an entry of its own term before it changes the membership; retry in a moment"
     )]
@@ -64,15 +65,15 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The current members.
         members: BTreeSet<C::NodeId>,
     },
-    /// Rejected: a node that is to be added is a member at another address, or only some of the nodes are new. To change an address, use
-    /// [`UpdateNodes`](crate::MembershipChange::UpdateNodes).
+    /// Rejected: a node that is to be added is a member at another address, or only some of the nodes are
+    /// new. To change an address, use [`UpdateNodes`](crate::MembershipChange::UpdateNodes).
     #[error("node {id} is a member already; use another id, or update its address")]
     AlreadyMember {
         /// The node.
         id: C::NodeId,
     },
-    /// Rejected: the change promotes a voter or demotes a learner. Only some of the nodes have the new role already, or a pending change
-    /// will undo it. Name only the others, or wait for that change.
+    /// Rejected: the change promotes a voter or demotes a learner. Only some of the nodes have the new role
+    /// already, or a pending change will undo it. Name only the others, or wait for that change.
     #[error("node {id} is {}; this change needs {}", role(*is_voter), role(!is_voter))]
     WrongRole {
         /// The node.
@@ -80,8 +81,8 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// Whether the node is currently a voter.
         is_voter: bool,
     },
-    /// Rejected: several replacements are pending, so this node's successor is ambiguous. Name the successor as the
-    /// node to replace.
+    /// Rejected: several replacements are pending, so this node's successor is ambiguous. Name the successor
+    /// as the node to replace.
     #[error("node {id} is being replaced already; name its successor instead")]
     BeingReplaced {
         /// The node.
@@ -95,10 +96,12 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         id: C::NodeId,
         /// How many entries it lacks or, if only its state machine lags, has not applied.
         behind: u64,
-        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 if only its state machine lags.
+        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 if only its
+        /// state machine lags.
         limit: u64,
     },
-    /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it, or check its address.
+    /// Rejected: the learner is unreachable, and could stall commits as a voter. Start it, or check its
+    /// address.
     #[error("learner {id} is unreachable; a node must be up before it can vote")]
     NotActive {
         /// The learner.
@@ -110,14 +113,15 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     /// Rejected: no voter would remain.
     #[error("the change would leave no voter; keep at least one")]
     NoVoters,
-    /// Rejected: a voter has no address. List every voter in the `nodes` of [`Set`](crate::MembershipChange::Set).
+    /// Rejected: a voter has no address. List every voter in the `nodes` of
+    /// [`Set`](crate::MembershipChange::Set).
     #[error("voter {id} has no address in `nodes`; name every voter there")]
     NoNode {
         /// The voter.
         id: C::NodeId,
     },
-    /// Rejected: no quorum of the new voters has responded since the request, and the others have been silent for twice the maximum
-    /// election timeout. Start the unreachable voters, or remove those first.
+    /// Rejected: no quorum of the new voters has responded since the request, and the others have been silent
+    /// for twice the maximum election timeout. Start the unreachable voters, or remove those first.
     #[error(
         "the new voters {voters:?} would have no quorum: {silent:?} are unreachable; start or remove them first"
     )]
@@ -134,7 +138,8 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     /// The next leader truncated the change. Nothing changed, and it is safe to retry.
     #[error("undone by the next leader: nothing was changed; retry")]
     Dropped,
-    /// The change may or may not commit: the leader was lost or did not respond. Wait for a leader, check its membership, and retry if needed.
+    /// The change may or may not commit: the leader was lost or did not respond. Wait for a leader, check its
+    /// membership, and retry if needed.
     #[error(
         "outcome unknown: {} may or may not be committed; check the membership",
         entry_or(log_id, "the change")
@@ -143,7 +148,8 @@ pub enum ChangeMembershipError<C: TypeConfig> {
         /// The first entry of the change. [`LogId::ZERO`] if the leader has not said which one that is.
         log_id: LogId,
     },
-    /// The learner was added but has not caught up yet. Replication continues, so wait again. If `matched` does not advance, check the learner.
+    /// The learner was added but has not caught up yet. Replication continues, so wait again. If `matched`
+    /// does not advance, check the learner.
     #[error(
         "learner {id} was added and has {matched} of {last} entries; it is still catching up, wait longer"
     )]
@@ -158,8 +164,9 @@ pub enum ChangeMembershipError<C: TypeConfig> {
     /// The node has stopped. The outcome of a change in flight is unknown.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// Rejected: the change breaks a rule for [witnesses or zones](crate::guide::zones), or a member is not known to support them.
-    /// Or a [codec](crate::CommandGuard::of) of the leader would lose a field of the new membership.
+    /// Rejected: the change breaks a rule for [witnesses or zones](crate::guide::zones), or a member is not
+    /// known to support them. Or a [codec](crate::CommandGuard::of) of the leader would lose a field of the
+    /// new membership.
     #[error("{reason}")]
     Placement {
         /// The rule, and the remedy.
@@ -182,7 +189,8 @@ pub(crate) fn check_member<C: TypeConfig>(
     Err(ChangeMembershipError::UnknownNode { id, members: membership.nodes().keys().copied().collect() })
 }
 
-/// A failed leadership transfer. The leader is unchanged, except possibly with `TimedOut`, `Failed`, `NotAnswered` and `Fatal`.
+/// A failed leadership transfer. The leader is unchanged, except possibly with `TimedOut`, `Failed`,
+/// `NotAnswered` and `Fatal`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -208,7 +216,8 @@ pub enum TransferError<C: TypeConfig> {
         /// Its target.
         target: C::NodeId,
     },
-    /// Rejected: the target is a witness or no voter, or a pending change takes its vote away. Choose one of `voters`.
+    /// Rejected: the target is a witness or no voter, or a pending change takes its vote away. Choose one of
+    /// `voters`.
     #[error(
         "node {target} does not vote, or is about to lose its vote, or is a witness; only voters can lead, name one of {voters:?}"
     )]
@@ -227,19 +236,22 @@ pub enum TransferError<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// Rejected: the target needs a snapshot or many entries, or its state machine is stalled or slow, which would stall writes.
-    /// Wait, or choose another.
+    /// Rejected: the target needs a snapshot or many entries, or its state machine is stalled or slow, which
+    /// would stall writes. Wait, or choose another.
     #[error("node {target} {} or name another voter", target_lag(*behind, *limit))]
     TooFarBehind {
         /// The target.
         target: C::NodeId,
-        /// The entries that it lacks, excluding those in a snapshot. For a target that is stalled, slow or still applying them, the unapplied ones.
+        /// The entries that it lacks, excluding those in a snapshot. For a target that is stalled, slow or
+        /// still applying them, the unapplied ones.
         behind: u64,
-        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for such a target.
+        /// [`Tuning::promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max), or 0 for such a
+        /// target.
         limit: u64,
     },
-    /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. A target that the leader has
-    /// already told to campaign may still take over. Check which node leads, and the target's lag and connectivity.
+    /// `transfer_timeout_ms` passed, the target stopped responding, or another call changed the target. A
+    /// target that the leader has already told to campaign may still take over. Check which node leads, and
+    /// the target's lag and connectivity.
     #[error(
         "node {target} did not take over in time, or another request replaced the transfer; it may still take over, so check \
          which node leads, then retry, or name another voter"
@@ -248,7 +260,8 @@ pub enum TransferError<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// The target's disk is stalled, it is installing a snapshot, or it has diverged. The leader is unchanged. Choose another target.
+    /// The target's disk is stalled, it is installing a snapshot, or it has diverged. The leader is
+    /// unchanged. Choose another target.
     #[error(
         "node {target} cannot campaign now, because a store is stalled, it is installing a snapshot or its state has \
          diverged, so the leader is unchanged; name another voter"
@@ -257,7 +270,8 @@ pub enum TransferError<C: TypeConfig> {
         /// The target.
         target: C::NodeId,
     },
-    /// The leader stepped down, but the target did not take over in time. Wait for a leader, and retry if needed.
+    /// The leader stepped down, but the target did not take over in time. Wait for a leader, and retry if
+    /// needed.
     #[error("leadership ended, but node {target} did not take over; {}; retry there if needed", hint(leader))]
     Failed {
         /// The target.
@@ -314,8 +328,8 @@ mod tests {
     use crate::error::InitializeError;
     use crate::testing::U64;
 
-    /// The rule that each error must name, and the remedy. The match has no wildcard, so that a new variant must state
-    /// both.
+    /// The rule that each error must name, and the remedy. The match has no wildcard, so that a new variant
+    /// must state both.
     fn change_phrases(error: &ChangeMembershipError<U64>) -> (&'static str, &'static str) {
         type E = ChangeMembershipError<U64>;
         match error {

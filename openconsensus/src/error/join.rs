@@ -18,10 +18,12 @@ use crate::types::{ClusterId, TypeConfig};
 )]
 #[non_exhaustive]
 pub enum JoinError<C: TypeConfig> {
-    /// Some nodes did not respond within twice the maximum election timeout. Start them, or correct their addresses.
+    /// Some nodes did not respond within twice the maximum election timeout. Start them, or correct their
+    /// addresses.
     ///
-    /// A [`Host`](crate::Host) may also have ignored the group invitation. Check [`Groups::invited`](crate::Groups::invited), and look for
-    /// `raft.host.occupied` or `raft.host.not_opened` in its log.
+    /// A [`Host`](crate::Host) may also have ignored the group invitation. Check
+    /// [`Groups::invited`](crate::Groups::invited), and look for `raft.host.occupied` or
+    /// `raft.host.not_opened` in its log.
     #[error(
         "nodes {nodes:?} are unreachable; a node must run before it can become a member, or be confirmed as one: start \
          it, check its address, and retry{}",
@@ -34,8 +36,9 @@ pub enum JoinError<C: TypeConfig> {
         /// The network's error for the first of them.
         reason: Option<String>,
     },
-    /// The node is reachable but was rejected, or rejected this one: for example a wrong cluster name, address,
-    /// certificate, schema or deployment id, or a codec that loses part of the `Node` or of the first memberships. Correct what `reason` names.
+    /// The node is reachable but was rejected, or rejected this one: for example a wrong cluster name,
+    /// address, certificate, schema or deployment id, or a codec that loses part of the `Node` or of the
+    /// first memberships. Correct what `reason` names.
     #[error("node {id} cannot become a member before this is corrected: {reason}")]
     Refused {
         /// The node.
@@ -43,13 +46,15 @@ pub enum JoinError<C: TypeConfig> {
         /// The mismatch.
         reason: String,
     },
-    /// The node belongs to a cluster already, is joining one, or has the store of a current or former member. It would lose its data.
+    /// The node belongs to a cluster already, is joining one, or has the store of a current or former member.
+    /// It would lose its data.
     ///
     /// Check the address. If that is right, the remedy depends on the node's stores:
     ///
     /// * **They are empty.** Wait, or restart the node.
-    /// * **They have data.** Their cluster may need it, so go on only if that cluster is retired or has a quorum without the node. Then move
-    ///   the stores aside, and start the node under a new id, or [remove it and add it again](crate::guide::membership#reusing-a-node-id).
+    /// * **They have data.** Their cluster may need it, so go on only if that cluster is retired or has a
+    ///   quorum without the node. Then move the stores aside, and start the node under a new id, or [remove
+    ///   it and add it again](crate::guide::membership#reusing-a-node-id).
     #[error("node {id} belongs to cluster {cluster}{}", advice(*cluster, *ours))]
     NotEmpty {
         /// The node.

@@ -32,16 +32,18 @@ const REPLACE_ELSEWHERE: &str =
 type Successor<C> = (<C as TypeConfig>::NodeId, <C as TypeConfig>::Node);
 
 impl<C: TypeConfig> Host<C> {
-    /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time. It deletes a node's stores once its
-    /// removal is [committed](crate::RaftMetrics::is_removed). A node on this host whose own addition was discarded is deleted too.
+    /// Transfers all leaderships away, then replaces this host's nodes, `at_once` at a time. It deletes a
+    /// node's stores once its removal is [committed](crate::RaftMetrics::is_removed). A node on this host
+    /// whose own addition was discarded is deleted too.
     ///
-    /// For each group, `successor` returns an unused node id on a host without a replica of it, and its address, or `None` to shrink
-    /// the group. If a node is being replaced already, the call waits for that. It then asks `successor` only if the leader reports
-    /// that the new node has failed, and `None` changes nothing.
+    /// For each group, `successor` returns an unused node id on a host without a replica of it, and its
+    /// address, or `None` to shrink the group. If a node is being replaced already, the call waits for that.
+    /// It then asks `successor` only if the leader reports that the new node has failed, and `None` changes
+    /// nothing.
     ///
-    /// Returns every group that still has stores here, with the reason and the remedy: for example a sole member without a successor,
-    /// a node that is not running, a hung store, or a replacement that did not finish within `timeout`. Replacements continue, so call
-    /// it again.
+    /// Returns every group that still has stores here, with the reason and the remedy: for example a sole
+    /// member without a successor, a node that is not running, a hung store, or a replacement that did not
+    /// finish within `timeout`. Replacements continue, so call it again.
     ///
     /// | the local node | remedy |
     /// | --- | --- |
@@ -51,11 +53,13 @@ impl<C: TypeConfig> Host<C> {
     /// | reaches no leader | Restore the quorum or the network. If that does not help, see below |
     /// | is in no membership that it knows | It is not initialized, or its addition was interrupted, or it is catching up. Check the leader's membership, then drain again or call `Host::remove` |
     ///
-    /// If all peers of a node have moved while its host was down, no peer tells the node of its removal. The node then reaches no leader.
-    /// Call [`remove`](Self::remove) once [`is_removed`](crate::RaftMetrics::is_removed) holds for that node on a current member.
+    /// If all peers of a node have moved while its host was down, no peer tells the node of its removal. The
+    /// node then reaches no leader. Call [`remove`](Self::remove) once
+    /// [`is_removed`](crate::RaftMetrics::is_removed) holds for that node on a current member.
     ///
-    /// A replacement takes at most `timeout` and four maximum election timeouts. Closing and deleting the stores gets as long again,
-    /// and more while other deletions end. It delays the next group by at most one maximum election timeout.
+    /// A replacement takes at most `timeout` and four maximum election timeouts. Closing and deleting the
+    /// stores gets as long again, and more while other deletions end. It delays the next group by at most one
+    /// maximum election timeout.
     pub async fn drain(
         &self,
         at_once: usize,
@@ -137,7 +141,8 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
         within(&*self.host.inner.waiting.clock, timeout, work).await
     }
 
-    /// Takes the local node out of its group. Returns the metrics which prove that it may be deleted, or `None` if there is no node.
+    /// Takes the local node out of its group. Returns the metrics which prove that it may be deleted, or
+    /// `None` if there is no node.
     async fn leave_group(&self, group: GroupId) -> Result<Option<Arc<RaftMetrics<C>>>, AnyError> {
         if self.host.get(group).is_none_or(|raft| raft.has_stopped()) {
             self.within(self.host.inner.timeout, self.host.inner.released(group)).await;
@@ -171,11 +176,12 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
 
     /// Asks the leader to replace or remove the node `raft`, unless that is in progress.
     ///
-    /// Each request names the membership that it was planned for, so it cannot undo a replacement that this node has not heard of.
+    /// Each request names the membership that it was planned for, so it cannot undo a replacement that this
+    /// node has not heard of.
     async fn request_removal(&self, group: GroupId, raft: &Raft<C>) -> Result<(), AnyError> {
         use ChangeMembershipError::{InProgress, Join, Mismatch, NotLeader, Unknown, UnknownNode};
-        // The read waits for a leader, and for its membership. It also waits for `apply`, which is why a sick node does without it,
-        // and why `Raft::replace` does not serve here.
+        // The read waits for a leader, and for its membership. It also waits for `apply`, which is why a sick
+        // node does without it, and why `Raft::replace` does not serve here.
         let is_sick = raft.metrics().health().own().fault.is_some_and(HealthFault::delays_clients);
         if !is_sick && let Err(ReadError::NotConfirmed { .. } | ReadError::Removed) = raft.catch_up().await {
             return Err(AnyError::error(no_leader(raft.id())));
@@ -221,15 +227,16 @@ impl<C: TypeConfig, S: Fn(GroupId, &Membership<C>) -> Option<Successor<C>>> Drai
         }
     }
 
-    /// Delays an error that an earlier request or a lost response can cause, so that the node can learn that it was removed.
+    /// Delays an error that an earlier request or a lost response can cause, so that the node can learn that
+    /// it was removed.
     async fn after_grace(&self, error: impl ToString) -> AnyError {
         let error = AnyError::error(error);
         self.host.inner.opener.sleep(self.grace()).await;
         error
     }
 
-    /// A node that the pending replacement waits for in vain. Only the leader knows, so this asks it for the step that it would
-    /// take by itself, and reads the rejection.
+    /// A node that the pending replacement waits for in vain. Only the leader knows, so this asks it for the
+    /// step that it would take by itself, and reads the rejection.
     async fn failed_successor(&self, raft: &Raft<C>, at: &MembershipAt<C>) -> Option<C::NodeId> {
         let membership = &at.membership;
         // Unlike the leader's own step, the request would keep a retiring learner.

@@ -66,16 +66,16 @@ impl<C: TypeConfig> Orphan<C> {
     }
 }
 
-/// Elects new leaders for the groups that a dead host led, with limited concurrency. Thousands of simultaneous
-/// elections would overload the host, time out and start over.
+/// Elects new leaders for the groups that a dead host led, with limited concurrency. Thousands of
+/// simultaneous elections would overload the host, time out and start over.
 async fn fail_over<C: TypeConfig>(host: Arc<Inner<C>>, orphans: Vec<Orphan<C>>) {
     // Other hosts may have heard from the dead host slightly later, and would still reject vote requests.
     host.opener.sleep(host.interval).await;
     let (first, mut others): (Vec<_>, Vec<_>) = orphans.into_iter().partition(Orphan::is_first_candidate);
     let elect = |orphan: Orphan<C>| orphan.await_new_leader(true, host.timeout);
     stream::iter(first).for_each_concurrent(CONCURRENT_ELECTIONS_MAX, elect).await;
-    // The election timers of the other followers have expired, so waking them would split the vote with a slower
-    // survivor's candidates. Wait while that survivor makes progress.
+    // The election timers of the other followers have expired, so waking them would split the vote with a
+    // slower survivor's candidates. Wait while that survivor makes progress.
     let mut before = usize::MAX;
     while others.len() < before && !others.is_empty() {
         before = others.len();

@@ -1,4 +1,5 @@
-//! The host's tick: sends host heartbeats, and passes the findings of its monitor and its budgets to the groups.
+//! The host's tick: sends host heartbeats, and passes the findings of its monitor and its budgets to the
+//! groups.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

@@ -9,8 +9,8 @@ use crate::types::{DeploymentId, HostIdentity, StoreId, TypeConfig};
 
 use super::{Host, PeerHost};
 
-/// An error from [`Host::set_deployment`]: the host already belongs to another deployment. Check its data directory and the addresses that
-/// it was given.
+/// An error from [`Host::set_deployment`]: the host already belongs to another deployment. Check its data
+/// directory and the addresses that it was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[error("this host belongs to deployment {local}, not {other}")]
@@ -28,7 +28,8 @@ impl<C: TypeConfig> Host<C> {
         lock(&self.inner.state.monitor).identity
     }
 
-    /// Sets the deployment id of a host that started without one. Store it first, and pass it at later starts.
+    /// Sets the deployment id of a host that started without one. Store it first, and pass it at later
+    /// starts.
     ///
     /// # Errors
     ///
@@ -48,8 +49,8 @@ impl<C: TypeConfig> Host<C> {
         lock(&self.inner.state.monitor).peers(now)
     }
 
-    /// Sets the store id that `peer` should have, by default the first that it sends. Call it at start to detect a wipe that happened
-    /// while this host was down, and after a repair to accept the new store.
+    /// Sets the store id that `peer` should have, by default the first that it sends. Call it at start to
+    /// detect a wipe that happened while this host was down, and after a repair to accept the new store.
     pub fn expect_store(&self, peer: C::NodeId, store: StoreId) {
         lock(&self.inner.state.monitor).expect_store(peer, store);
     }

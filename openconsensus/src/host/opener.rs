@@ -1,5 +1,5 @@
-//! Opens and removes the nodes of a host. `Opener` erases the runtime, network and storage types, so that `Host` needs
-//! no type parameters for them.
+//! Opens and removes the nodes of a host. `Opener` erases the runtime, network and storage types, so that
+//! `Host` needs no type parameters for them.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -45,7 +45,8 @@ pub(super) trait Opener<C: TypeConfig>: MaybeSend + MaybeSync {
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 
-/// Reports the result of opening a group when dropped, so that callers do not wait for a task that the runtime has dropped.
+/// Reports the result of opening a group when dropped, so that callers do not wait for a task that the
+/// runtime has dropped.
 struct Opening<C: TypeConfig> {
     host: Arc<Inner<C>>,
     group: GroupId,
@@ -94,7 +95,8 @@ where
             if !matches!(stored, Some(Stored::Node(_))) && groups.was_removed(group, id) {
                 return Err(OpenError::Removed { id });
             }
-            // A stopped node holds its stores until its last task has ended. It stays listed in case this attempt fails.
+            // A stopped node holds its stores until its last task has ended. It stays listed in case this
+            // attempt fails.
             let stopped = host.nodes().get(&group).cloned();
             if let Some(stopped) = stopped {
                 stopped.shutdown().await;

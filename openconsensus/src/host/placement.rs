@@ -25,11 +25,11 @@ pub struct GroupChanges {
 }
 
 impl GroupChanges {
-    /// Waits for changes and returns the groups that changed since the previous call. The first call returns all
-    /// groups.
+    /// Waits for changes and returns the groups that changed since the previous call. The first call returns
+    /// all groups.
     ///
-    /// A group changes when it is added or removed, its node stops, or its role, term, leader, membership or snapshot changes. Read the
-    /// new state with [`Host::get`] and [`Raft::metrics`].
+    /// A group changes when it is added or removed, its node stops, or its role, term, leader, membership or
+    /// snapshot changes. Read the new state with [`Host::get`] and [`Raft::metrics`].
     pub async fn next(&mut self) -> BTreeSet<GroupId> {
         poll_fn(|cx| {
             self.unread.waker.register(cx.waker());
@@ -44,14 +44,16 @@ impl<C: TypeConfig> Host<C> {
     /// Watches all groups of this host. Memory use grows with the number of changed groups, not of changes.
     pub fn changes(&self) -> GroupChanges {
         let unread = self.inner.state.watchers.subscribe();
-        // List the groups after subscribing. One that opens in between may be reported twice, but none is missed.
+        // List the groups after subscribing. One that opens in between may be reported twice, but none is
+        // missed.
         lock(&unread.groups).extend(self.inner.nodes().keys());
         GroupChanges { unread }
     }
 
-    /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a restart. Among equally good
-    /// voters, each goes to the healthy host that leads the fewest of this host's groups. A host that is still catching up, in any
-    /// group, comes last. This host can be elected again, so keep your placement driver from moving leaders back.
+    /// Transfers all of this host's leaderships to other voters, `at_once` at a time, for example before a
+    /// restart. Among equally good voters, each goes to the healthy host that leads the fewest of this host's
+    /// groups. A host that is still catching up, in any group, comes last. This host can be elected again, so
+    /// keep your placement driver from moving leaders back.
     ///
     /// Returns the failed transfers. Groups without another voter are not reported.
     #[doc(alias = "transfer_leadership")]
@@ -113,7 +115,8 @@ impl<C: TypeConfig> Host<C> {
         }
     }
 
-    /// The best successors. If some lack committed entries, only those that get them soon: the others are distant, or just cut off.
+    /// The best successors. If some lack committed entries, only those that get them soon: the others are
+    /// distant, or just cut off.
     async fn near_successors(&self, raft: &Raft<C>) -> Vec<C::NodeId> {
         let (committed, mut successors) = raft.best_successors().await;
         if 1 < successors.len() && successors.iter().any(|(_, matched)| *matched < committed) {

@@ -11,10 +11,11 @@ use super::removal::{Inviter, is_unused};
 use super::{Found, Host};
 
 impl<C: TypeConfig> Host<C> {
-    /// Delivers messages from another host, in order. The network must have checked the sender and the target host.
-    /// Messages of another [deployment](crate::HostOptions::deployment) are dropped.
+    /// Delivers messages from another host, in order. The network must have checked the sender and the target
+    /// host. Messages of another [deployment](crate::HostOptions::deployment) are dropped.
     ///
-    /// Applies backpressure like [`Raft::receive`](crate::Raft::receive). A group with a stalled store does not delay the others.
+    /// Applies backpressure like [`Raft::receive`](crate::Raft::receive). A group with a stalled store does
+    /// not delay the others.
     pub async fn receive(&self, from: C::NodeId, mut messages: Vec<Message<C>>) {
         self.filter_incoming(from, &mut messages);
         let mut notices = Vec::new();
@@ -41,8 +42,9 @@ impl<C: TypeConfig> Host<C> {
         self.inner.workers.receive(messages).await;
     }
 
-    /// The response to a node without a leader, if the peer that it calls was deleted here. Only the record of a removal proves that: an
-    /// absent node may have yet to be opened, invited or split off, or its host may have been wiped.
+    /// The response to a node without a leader, if the peer that it calls was deleted here. Only the record
+    /// of a removal proves that: an absent node may have yet to be opened, invited or split off, or its host
+    /// may have been wiped.
     fn deletion_notice(&self, request: &Message<C>, nodes: Route<C>) -> Option<Message<C>> {
         let group = request.recipient.group;
         let is_open = self.get(group).is_some_and(|raft| raft.id() == nodes.to);
@@ -54,8 +56,9 @@ impl<C: TypeConfig> Host<C> {
         })
     }
 
-    /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and repeats it until
-    /// the node responds. No other message opens a node: its recipient has been removed or is still opening.
+    /// Opens the node that an `IdentityRequest` invites. A leader sends one before it adds a node, and
+    /// repeats it until the node responds. No other message opens a node: its recipient has been removed or
+    /// is still opening.
     fn on_invitation(&self, group: GroupId, nodes: Route<C>, inviter: Inviter, data: &[u8]) {
         if let Some(open) = self.get(group).filter(|raft| raft.id() == nodes.to) {
             if self.is_left_over(group, &open, data) {
@@ -95,7 +98,8 @@ impl<C: TypeConfig> Host<C> {
         }
     }
 
-    /// An earlier node that has failed to open may own the stores. Only once it runs can the next invitation see whether it is unused.
+    /// An earlier node that has failed to open may own the stores. Only once it runs can the next invitation
+    /// see whether it is unused.
     async fn on_invitation_failed(&self, group: GroupId, id: C::NodeId, error: OpenError<C>) {
         self.report_refusal(group, id, &error);
         let earlier = match error {
@@ -118,7 +122,8 @@ impl<C: TypeConfig> Host<C> {
         }
     }
 
-    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`](crate::Raft::receive_snapshot). One of another deployment is not installed.
+    /// Delivers a snapshot from another host, like [`Raft::receive_snapshot`](crate::Raft::receive_snapshot).
+    /// One of another deployment is not installed.
     ///
     /// # Errors
     ///
@@ -139,8 +144,8 @@ impl<C: TypeConfig> Host<C> {
         self.inner.election_timeout
     }
 
-    /// Calls [`Raft::report_unreachable`](crate::Raft::report_unreachable) for `host` on all nodes that are not quiesced. For a few seconds, heartbeats also
-    /// take that host's inbound route, in case it has moved.
+    /// Calls [`Raft::report_unreachable`](crate::Raft::report_unreachable) for `host` on all nodes that are
+    /// not quiesced. For a few seconds, heartbeats also take that host's inbound route, in case it has moved.
     pub fn report_unreachable(&self, host: C::NodeId) {
         lock(&self.inner.state.monitor).report_unreachable(host);
         let nodes = self.inner.nodes();

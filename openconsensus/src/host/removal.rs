@@ -17,19 +17,21 @@ use crate::types::{ClusterId, GroupId, Term, TypeConfig};
 use super::{Host, Inner, Stored, add_waiter};
 
 impl<C: TypeConfig> Host<C> {
-    /// Stops node `id` and deletes the local stores of `group`. Does nothing if they belong to another node, running or not.
+    /// Stops node `id` and deletes the local stores of `group`. Does nothing if they belong to another node,
+    /// running or not.
     ///
-    /// The host knows the owner of stores that it has found at its start, or has tried to [open](Self::open). It leaves any others
-    /// alone, such as those that a restore is filling.
+    /// The host knows the owner of stores that it has found at its start, or has tried to [open](Self::open).
+    /// It leaves any others alone, such as those that a restore is filling.
     ///
-    /// **It does not check the membership**, so that it can also delete a whole group. Otherwise call it only once a node of the group
-    /// reports the removal as [committed](crate::RaftMetrics::is_removed), as [`drain`](Self::drain) does.
+    /// **It does not check the membership**, so that it can also delete a whole group. Otherwise call it only
+    /// once a node of the group reports the removal as [committed](crate::RaftMetrics::is_removed), as
+    /// [`drain`](Self::drain) does.
     ///
-    /// It waits for store calls in flight, and logs `raft.host.waiting` after the stall timeout. If it is cancelled before the node
-    /// has stopped, the stores are kept. A deletion that has begun runs to its end.
+    /// It waits for store calls in flight, and logs `raft.host.waiting` after the stall timeout. If it is
+    /// cancelled before the node has stopped, the stores are kept. A deletion that has begun runs to its end.
     ///
-    /// It also deletes the stores if it is called after a completed [`shutdown`](Self::shutdown). The caller must then
-    /// ensure that no other host is using them.
+    /// It also deletes the stores if it is called after a completed [`shutdown`](Self::shutdown). The caller
+    /// must then ensure that no other host is using them.
     ///
     /// # Errors
     ///
@@ -43,7 +45,8 @@ impl<C: TypeConfig> Host<C> {
         self.remove_if(group, id, |_| true).await
     }
 
-    /// Stops the node, and deletes its stores if its final metrics satisfy `is_deletable`. Otherwise it reopens the node, and fails.
+    /// Stops the node, and deletes its stores if its final metrics satisfy `is_deletable`. Otherwise it
+    /// reopens the node, and fails.
     pub(super) async fn remove_if(
         &self,
         group: GroupId,
@@ -61,8 +64,8 @@ impl<C: TypeConfig> Host<C> {
             return Ok(());
         }
         let stopped = || io::Error::other(format!("cannot remove group {group}: the host has stopped"));
-        // Checked while holding the group, so any later shutdown waits for this removal. After an earlier shutdown, a
-        // new host may already be using the stores.
+        // Checked while holding the group, so any later shutdown waits for this removal. After an earlier
+        // shutdown, a new host may already be using the stores.
         if self.has_stopped() && !follows_shutdown {
             return Err(stopped());
         }
@@ -89,8 +92,8 @@ impl<C: TypeConfig> Host<C> {
         deleted.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Deletes node `id` if it is still [unused](is_unused), so that an invited node can replace it. The inviting
-    /// leader retries.
+    /// Deletes node `id` if it is still [unused](is_unused), so that an invited node can replace it. The
+    /// inviting leader retries.
     pub(super) async fn evict_unused(self, group: GroupId, id: C::NodeId, inviter: Inviter) {
         let held = self.inner.hold(group).await;
         let is_evictable =
@@ -126,12 +129,14 @@ pub(super) fn is_unused<C: TypeConfig>(node: &Raft<C>, inviter: Inviter) -> bool
     }
     let is_same_cluster =
         !inviter.cluster.is_none() && (membership.is_empty() || membership.cluster() == inviter.cluster);
-    // A leader invites only after committing an entry of its term. A quorum without this node therefore has every committed entry.
+    // A leader invites only after committing an entry of its term. A quorum without this node therefore has
+    // every committed entry.
     let is_left_over = membership.store(metrics.id).is_none() && metrics.term < inviter.term;
     is_same_cluster && (is_left_over || is_discarded(&metrics))
 }
 
-/// Whether a node knows that a leader change has discarded its addition. Only then is an outsider named in its own log.
+/// Whether a node knows that a leader change has discarded its addition. Only then is an outsider named in
+/// its own log.
 pub(super) fn is_discarded<C: TypeConfig>(metrics: &RaftMetrics<C>) -> bool {
     metrics.standing == Standing::Outsider && metrics.membership.membership.names(metrics.id, metrics.store)
 }
@@ -170,8 +175,8 @@ impl<C: TypeConfig> Inner<C> {
 }
 
 impl<C: TypeConfig> Held<C> {
-    /// Unlists the node before it is stopped. Otherwise an application that reopens stopped nodes would create it
-    /// again.
+    /// Unlists the node before it is stopped. Otherwise an application that reopens stopped nodes would
+    /// create it again.
     fn unlist(&self) -> Option<Raft<C>> {
         self.host.nodes_mut().remove(&self.group)
     }

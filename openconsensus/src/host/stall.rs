@@ -1,4 +1,5 @@
-//! Acts on what the host knows of stalled stores. An idle group would not notice a stall until its next write.
+//! Acts on what the host knows of stalled stores. An idle group would not notice a stall until its next
+//! write.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use super::failover::CONCURRENT_ELECTIONS_MAX;
 use super::placement::Targets;
 use super::{Host, Inner};
 
-/// How many groups probe a store. One might have a stall of its own, and so might its neighbours in the order of ids.
+/// How many groups probe a store. One might have a stall of its own, and so might its neighbours in the order
+/// of ids.
 const PROBES: usize = 3;
 
 /// The state of the host's heartbeat task.

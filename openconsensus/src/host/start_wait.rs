@@ -15,12 +15,14 @@ pub(super) struct StartWait {
 }
 
 impl<C: TypeConfig> Host<C> {
-    /// Ends the start wait of all present and future nodes, like [`Raft::skip_start_wait`], and with the same risk.
+    /// Ends the start wait of all present and future nodes, like [`Raft::skip_start_wait`], and with the same
+    /// risk.
     pub fn skip_start_wait(&self) {
         self.begin_start_wait(Duration::ZERO);
     }
 
-    /// Call it once the stored groups are open, because no peer can reach the host before its start has returned.
+    /// Call it once the stored groups are open, because no peer can reach the host before its start has
+    /// returned.
     pub(super) fn begin_start_wait(&self, duration: Duration) {
         let end = self.inner.opener.now() + duration;
         *lock(&self.inner.start_wait) = Some(StartWait { duration, end });
@@ -29,7 +31,8 @@ impl<C: TypeConfig> Host<C> {
 }
 
 impl<C: TypeConfig> Inner<C> {
-    /// Tells a new node when its wait ends. If a leader has just called its group in vain, it waits for the next call.
+    /// Tells a new node when its wait ends. If a leader has just called its group in vain, it waits for the
+    /// next call.
     pub(super) fn limit_start_wait(&self, group: GroupId, raft: &Raft<C>) {
         let Some(StartWait { duration, end }) = *lock(&self.start_wait) else { return };
         let now = self.opener.now();

@@ -2,7 +2,8 @@
 
 use crate::types::{LogTime, Term};
 
-/// What a voter knows of the time. The winner of the election starts [log time](crate::guide::reads#log-time) from that.
+/// What a voter knows of the time. The winner of the election starts [log time](crate::guide::reads#log-time)
+/// from that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct VoterClock {

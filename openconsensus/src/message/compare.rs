@@ -3,7 +3,8 @@
 use crate::types::Index;
 use crate::types::compare::{Layouts, StateDigest};
 
-/// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the engine ignores it.
+/// A message of [`Raft::compare_replicas`](crate::Raft::compare_replicas). The driver handles it, and the
+/// engine ignores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]

@@ -26,7 +26,8 @@ pub enum HostMessage {
         /// The sender's fault, if it has one.
         fault: Option<HealthFault>,
     },
-    /// The digests of eight of the 256 buckets of groups. Hosts exchange them while the digests in their heartbeats differ.
+    /// The digests of eight of the 256 buckets of groups. Hosts exchange them while the digests in their
+    /// heartbeats differ.
     Buckets {
         /// As in the sender's heartbeat.
         incarnation: u64,
@@ -63,8 +64,8 @@ pub(crate) fn bucket(group: GroupId) -> usize {
     (mixed(group) % BUCKETS as u64) as usize
 }
 
-/// What a quiesced follower adds to the digests of its own host and its leader's. Never 0. Part of the protocol, so node ids are
-/// hashed as text: `Hash` differs between platforms and compiler versions.
+/// What a quiesced follower adds to the digests of its own host and its leader's. Never 0. Part of the
+/// protocol, so node ids are hashed as text: `Hash` differs between platforms and compiler versions.
 pub(crate) fn replica_hash(group: GroupId, term: Term, follower: impl fmt::Display) -> u64 {
     struct Hasher(u64);
     impl Write for Hasher {
@@ -80,8 +81,8 @@ pub(crate) fn replica_hash(group: GroupId, term: Term, follower: impl fmt::Displ
 }
 
 impl<C: TypeConfig> Body<C> {
-    /// The sender's deployment, if this is an invitation (an identity request) or its response. Those are the only messages that a node
-    /// accepts from any cluster.
+    /// The sender's deployment, if this is an invitation (an identity request) or its response. Those are the
+    /// only messages that a node accepts from any cluster.
     pub(crate) fn deployment(&self) -> Option<DeploymentId> {
         let (Self::IdentityRequest { deployment, .. } | Self::IdentityResponse { deployment, .. }) = self
         else {

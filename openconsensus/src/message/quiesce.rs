@@ -6,13 +6,13 @@ use crate::types::LogId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Quiesce {
-    /// An idle leader's request to quiesce. A follower with the same, fully committed log may accept; others treat it
-    /// as a heartbeat.
+    /// An idle leader's request to quiesce. A follower with the same, fully committed log may accept; others
+    /// treat it as a heartbeat.
     Request {
         /// The heartbeat round, echoed in the response.
         round: u64,
-        /// The leader's last committed entry or, for a quiesced follower that lags, the last entry that it has
-        /// acknowledged.
+        /// The leader's last committed entry or, for a quiesced follower that lags, the last entry that it
+        /// has acknowledged.
         last: LogId,
     },
     /// The sender has quiesced.

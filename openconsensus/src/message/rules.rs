@@ -7,12 +7,12 @@ use crate::types::{Index, LogId, Term, TypeConfig};
 
 use super::{AppendResult, Body, Compare, Message, Quiesce, WriteResult};
 
-/// The highest valid term or index. At a billion per second, reaching it takes almost 300 years. A higher value comes
-/// from a faulty peer, and counting on from it could overflow.
+/// The highest valid term or index. At a billion per second, reaching it takes almost 300 years. A higher
+/// value comes from a faulty peer, and counting on from it could overflow.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 
-/// The most terms that a member can have missed: 13 years of elections every 100 ms. A node that adopted a term further
-/// ahead would depose its leader, and spread that term through the cluster.
+/// The most terms that a member can have missed: 13 years of elections every 100 ms. A node that adopted a
+/// term further ahead would depose its leader, and spread that term through the cluster.
 pub(crate) const TERM_LEAP_MAX: u64 = 1 << 32;
 
 /// The limit of a group's [application data](crate::Host::open_with_data), which each invitation carries.
@@ -24,11 +24,14 @@ pub(crate) type Check = Result<(), &'static str>;
 /// What a message's term does to its receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TermRule {
-    /// The sender has won an election, so the receiver adopts a later term. It drops a message of an earlier one.
+    /// The sender has won an election, so the receiver adopts a later term. It drops a message of an earlier
+    /// one.
     Leader,
-    /// The same, and it tells a deposed leader of the later term, or that might never step down (Raft paper, 5.1).
+    /// The same, and it tells a deposed leader of the later term, or that might never step down (Raft paper,
+    /// 5.1).
     Asserting,
-    /// It adopts a later term only from a member, so that a removed node cannot depose the leader. It drops a message of an earlier one.
+    /// It adopts a later term only from a member, so that a removed node cannot depose the leader. It drops a
+    /// message of an earlier one.
     Member,
     /// The handler gets the message in any term, and has its own rules.
     Handler,

@@ -21,8 +21,8 @@ pub struct SnapshotMeta<C: TypeConfig> {
     pub time: LogTime,
     /// The membership as of `last`, never a later one.
     pub membership: MembershipAt<C>,
-    /// The size of its stream, if known. With it, a [host](crate::guide::groups#what-groups-share) can tell small
-    /// snapshots from large ones before it reads them.
+    /// The size of its stream, if known. With it, a [host](crate::guide::groups#what-groups-share) can tell
+    /// small snapshots from large ones before it reads them.
     pub size_bytes: Option<u64>,
 }
 

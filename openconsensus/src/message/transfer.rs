@@ -78,8 +78,8 @@ pub enum TransferRejection<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> TransferError<C> {
-    /// Converts a leader's rejection into the caller's error. `membership` is the effective membership on the caller's
-    /// node.
+    /// Converts a leader's rejection into the caller's error. `membership` is the effective membership on the
+    /// caller's node.
     pub(crate) fn of(refusal: TransferRejection<C>, membership: &Membership<C>) -> Self {
         match refusal {
             TransferRejection::InProgress { target } => Self::InProgress { target },

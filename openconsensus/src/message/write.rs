@@ -26,7 +26,8 @@ pub enum WriteResult {
         /// The last entry of its log.
         last: Index,
     },
-    /// Rejected: leadership is being transferred or has ended, the cluster is bootstrapping, or the write has arrived long after a later one.
+    /// Rejected: leadership is being transferred or has ended, the cluster is bootstrapping, or the write has
+    /// arrived long after a later one.
     NotLeader,
 }
 

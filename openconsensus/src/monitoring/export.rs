@@ -1,7 +1,8 @@
 //! Exports a node's metrics through the `metrics` facade, for Prometheus, OpenTelemetry or StatsD.
 //!
-//! Series names are stable, and every series has the label `node`. [`SERIES`] and [the guide](crate::guide::names) list
-//! them. For a [`Host`](crate::Host), [`HostExporter`] aggregates the health of all groups.
+//! Series names are stable, and every series has the label `node`. [`SERIES`] and [the
+//! guide](crate::guide::names) list them. For a [`Host`](crate::Host), [`HostExporter`] aggregates the health
+//! of all groups.
 //!
 //! ```
 //! # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>) {
@@ -33,8 +34,8 @@ pub use host::HostExporter;
 use out::{Out, ROLES, STANDINGS, flag, seconds};
 pub use series::{HOST_SERIES, SERIES, Series, SeriesKind};
 
-/// Records a node's metrics now and every `interval` until it stops. Spawn it as a task; it does not keep the node
-/// alive.
+/// Records a node's metrics now and every `interval` until it stops. Spawn it as a task; it does not keep the
+/// node alive.
 pub fn export<C: TypeConfig>(
     raft: &Raft<C>,
     interval: Duration,
@@ -53,8 +54,9 @@ pub fn export<C: TypeConfig>(
 
 /// Records one node's metrics in the installed global or thread-local recorder.
 ///
-/// Call it on each scrape or once a second. It resets the series of a removed member once, and then no longer records them. The facade
-/// cannot delete a series, so if members come and go, let your recorder expire idle ones.
+/// Call it on each scrape or once a second. It resets the series of a removed member once, and then no longer
+/// records them. The facade cannot delete a series, so if members come and go, let your recorder expire idle
+/// ones.
 #[derive(Clone, Debug)]
 pub struct MetricsExporter {
     peers: BTreeSet<String>,
@@ -91,8 +93,8 @@ impl MetricsExporter {
         }
     }
 
-    /// Records the latest metrics of a node, and returns them. It adds to each counter what is new since any exporter has last read
-    /// that node, so counters go on when the node restarts within the process.
+    /// Records the latest metrics of a node, and returns them. It adds to each counter what is new since any
+    /// exporter has last read that node, so counters go on when the node restarts within the process.
     pub fn record_latest<C: TypeConfig>(&mut self, watch: &MetricsWatch<C>) -> Arc<RaftMetrics<C>> {
         let (metrics, health) = (watch.latest(), watch.health());
         let (has_diverged, clock_skew_ms) = (watch.has_diverged(), watch.clock_skew_ms());
@@ -102,8 +104,8 @@ impl MetricsExporter {
     }
 
     /// Records `metrics`, and sets each counter to its total. They lack [`health`](MetricsWatch::health),
-    /// [`has_diverged`](MetricsWatch::has_diverged) and [`clock_skew_ms`](MetricsWatch::clock_skew_ms), so prefer
-    /// [`record_latest`](Self::record_latest).
+    /// [`has_diverged`](MetricsWatch::has_diverged) and [`clock_skew_ms`](MetricsWatch::clock_skew_ms), so
+    /// prefer [`record_latest`](Self::record_latest).
     pub fn record<C: TypeConfig>(&mut self, metrics: &RaftMetrics<C>) {
         self.record_sample(&Sample { metrics, health: None, has_diverged: None, clock_skew_ms: None }, None);
     }

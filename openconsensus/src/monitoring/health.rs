@@ -18,10 +18,11 @@ pub use priority_wait::PriorityWait;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum HealthFault {
-    /// It has not responded to the leader for the maximum election timeout, or the network reports it unreachable.
+    /// It has not responded to the leader for the maximum election timeout, or the network reports it
+    /// unreachable.
     Unreachable,
-    /// It was wiped, has lost the end of its log, or started from an old copy. The leader reports this, and so does
-    /// [the node itself](crate::guide::membership#noticing-a-data-loss).
+    /// It was wiped, has lost the end of its log, or started from an old copy. The leader reports this, and
+    /// so does [the node itself](crate::guide::membership#noticing-a-data-loss).
     DataLost,
     /// A node of another cluster responds at its address.
     WrongAddress,
@@ -30,40 +31,45 @@ pub enum HealthFault {
     /// Its log writes complete, but delay committed entries for the stall timeout, or are
     /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     DiskSlow,
-    /// Its state machine has applied nothing for the stall timeout, although entries are committed. A large call
-    /// [during a catch-up](crate::guide::health#a-node-that-catches-up) gets more time.
+    /// Its state machine has applied nothing for the stall timeout, although entries are committed. A large
+    /// call [during a catch-up](crate::guide::health#a-node-that-catches-up) gets more time.
     ApplyStalled,
-    /// Its state machine makes progress, but committed entries wait for the stall timeout outside a catch-up, or it is
-    /// [clearly slower](crate::guide::health#a-slow-node) than a peer's.
+    /// Its state machine makes progress, but committed entries wait for the stall timeout outside a catch-up,
+    /// or it is [clearly slower](crate::guide::health#a-slow-node) than a peer's.
     ApplySlow,
-    /// It has just given up leadership, because its entries did not reach a quorum. This lasts for ten maximum
-    /// election timeouts.
+    /// It has just given up leadership, because its entries did not reach a quorum. This lasts for ten
+    /// maximum election timeouts.
     CommitSlow,
-    /// It needs a snapshot, lags by more than [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) unsent
-    /// entries, or has not acknowledged an append for the maximum election timeout.
+    /// It needs a snapshot, lags by more than
+    /// [`promotion_lag_entries_max`](crate::Tuning::promotion_lag_entries_max) unsent entries, or has not
+    /// acknowledged an append for the maximum election timeout.
     LogLagging,
     /// Its latest snapshot build failed, so its log cannot be purged, or it cannot catch a peer up.
     SnapshotFailing,
     /// Its application has [reported](crate::Raft::set_disk_full) that the disk is too full for more writes.
     DiskFull,
-    /// It leads, and a [read of its log](crate::RaftLogReader::read) for a lagging peer has not returned for the stall timeout.
+    /// It leads, and a [read of its log](crate::RaftLogReader::read) for a lagging peer has not returned for
+    /// the stall timeout.
     LogReadStalled,
     /// A snapshot build, a flush or the opening of a snapshot has not ended for
-    /// [`snapshot_install_timeout_ms`](crate::Tuning::snapshot_install_timeout_ms),
-    /// so its log cannot be purged, or it cannot catch a peer up. Or committed entries have waited for the opening for the stall
+    /// [`snapshot_install_timeout_ms`](crate::Tuning::snapshot_install_timeout_ms), so its log cannot be
+    /// purged, or it cannot catch a peer up. Or committed entries have waited for the opening for the stall
     /// timeout. Its leader does not see an opening for which no entry waits.
     SnapshotStalled,
-    /// The install of a snapshot has read no data for that time. Its leader sees this as [`LogLagging`](Self::LogLagging).
+    /// The install of a snapshot has read no data for that time. Its leader sees this as
+    /// [`LogLagging`](Self::LogLagging).
     InstallStalled,
-    /// A [comparison](crate::guide::failures#when-replicas-differ) has found its state to differ, so it serves no clients. If no
-    /// state has a majority, every replica has this fault, and the leader still serves.
+    /// A [comparison](crate::guide::failures#when-replicas-differ) has found its state to differ, so it
+    /// serves no clients. If no state has a majority, every replica has this fault, and the leader still
+    /// serves.
     Diverged,
     /// It is the only voter of its cluster, and another cluster has contacted it as a member within ten
     /// maximum election timeouts. It may have lost its disk, and bootstrapped while it was cut off. It serves
     /// on, because the other cluster may be a retired one.
     OtherCluster,
-    /// It has no leader, and the [hosts](crate::Host) of so many voters have [deleted](crate::Groups::was_removed) them that the rest
-    /// are no quorum. Its group was deleted, or has moved without telling it.
+    /// It has no leader, and the [hosts](crate::Host) of so many voters have
+    /// [deleted](crate::Groups::was_removed) them that the rest are no quorum. Its group was deleted, or has
+    /// moved without telling it.
     PeersDeleted,
 }
 
@@ -211,7 +217,8 @@ impl NodeHealth {
     }
 }
 
-/// The health of a node and, on a leader, of its peers. See [`MetricsWatch::health`](crate::MetricsWatch::health).
+/// The health of a node and, on a leader, of its peers. See
+/// [`MetricsWatch::health`](crate::MetricsWatch::health).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health<C: TypeConfig> {
     pub(crate) own: NodeHealth,

@@ -57,8 +57,8 @@ pub enum Standing {
     Learner,
     /// Its removal is committed, according to its log or a peer. It may be stopped, and its stores deleted.
     Removed,
-    /// No membership that it knows has included its store, or a leader change has discarded its addition. It may be a new member that
-    /// is still catching up.
+    /// No membership that it knows has included its store, or a leader change has discarded its addition. It
+    /// may be a new member that is still catching up.
     Outsider,
 }
 
@@ -114,17 +114,17 @@ pub struct PeerMetrics {
     pub inflight_appends: u64,
     /// Bytes of the entries in them; limit `inflight_bytes_max`.
     pub inflight_bytes: u64,
-    /// Milliseconds since the leader sent the latest message that this peer acknowledged. `None` before its first
-    /// response.
+    /// Milliseconds since the leader sent the latest message that this peer acknowledged. `None` before its
+    /// first response.
     pub contact_ms: Option<u64>,
-    /// Whether that was within the maximum election timeout. A quiesced peer is active while its host's heartbeats
-    /// vouch for it.
+    /// Whether that was within the maximum election timeout. A quiesced peer is active while its host's
+    /// heartbeats vouch for it.
     pub active: bool,
     /// Whether the network reported it unreachable and it has not responded since.
     pub unreachable: bool,
-    /// Whether it has lost data and **needs replacing**: it was wiped or started from an old copy. The leader ignores
-    /// it, because it may also have forgotten a vote. Replace it with an empty node under a new id, or
-    /// [remove it and add it again](crate::guide::membership#reusing-a-node-id).
+    /// Whether it has lost data and **needs replacing**: it was wiped or started from an old copy. The leader
+    /// ignores it, because it may also have forgotten a vote. Replace it with an empty node under a new id,
+    /// or [remove it and add it again](crate::guide::membership#reusing-a-node-id).
     #[doc(alias = "data_lost")]
     pub replaced: bool,
     /// Set if a node of another cluster responds at its address. The leader ignores it. Correct the address.
@@ -147,8 +147,8 @@ pub struct RejectedSender<C: TypeConfig> {
     pub id: C::NodeId,
     /// The recipient that it addressed.
     pub recipient: Recipient,
-    /// Whether it sent an impossible term or index, which could have deposed the leader permanently. It is faulty or an
-    /// impostor: stop it.
+    /// Whether it sent an impossible term or index, which could have deposed the leader permanently. It is
+    /// faulty or an impostor: stop it.
     pub is_impossible: bool,
 }
 
@@ -190,11 +190,13 @@ pub struct RaftMetrics<C: TypeConfig> {
     /// Entries up to here have been applied.
     pub applied: LogId,
     /// The entry that the latest snapshot ends with; [`LogId::ZERO`] when there is none. For a state that is
-    /// [stored once](crate::guide::sizing#a-state-that-is-stored-once), a flush counts as a snapshot without a size.
+    /// [stored once](crate::guide::sizing#a-state-that-is-stored-once), a flush counts as a snapshot without
+    /// a size.
     pub snapshot: LogId,
     /// Its size. Unknown after a restart, until the next snapshot.
     pub snapshot_bytes: Option<u64>,
-    /// Its age when these metrics were published, counted at most from the node's start. `None` without a snapshot.
+    /// Its age when these metrics were published, counted at most from the node's start. `None` without a
+    /// snapshot.
     pub snapshot_age_ms: Option<u64>,
     /// Whether a snapshot is being built.
     pub is_building_snapshot: bool,
@@ -212,25 +214,26 @@ pub struct RaftMetrics<C: TypeConfig> {
     pub standing: Standing,
     /// The target of this leader's transfer. Writes wait meanwhile.
     pub transfer_to: Option<C::NodeId>,
-    /// The leader's view of the other members; empty on other nodes. The metrics of a bare [`Engine`](crate::engine::Engine) also list
-    /// the removed nodes that it is still notifying.
+    /// The leader's view of the other members; empty on other nodes. The metrics of a bare
+    /// [`Engine`](crate::engine::Engine) also list the removed nodes that it is still notifying.
     pub peers: BTreeMap<C::NodeId, PeerMetrics>,
-    /// On a leader, milliseconds since its last contact with a quorum, or since its election; 0 for a sole voter. More
-    /// than an election timeout means that writes cannot commit.
+    /// On a leader, milliseconds since its last contact with a quorum, or since its election; 0 for a sole
+    /// voter. More than an election timeout means that writes cannot commit.
     pub quorum_contact_ms: Option<u64>,
     /// On a follower that has heard from its leader, milliseconds since it last did.
     pub leader_contact_ms: Option<u64>,
     /// On a leader with a lease, its remaining milliseconds; at most
     /// [`election_timeout_ms`](crate::Config::election_timeout_ms).
     pub lease_ms: Option<u64>,
-    /// Whether this node starts no elections on its own, see [`Raft::pause_elections`](crate::Raft::pause_elections).
+    /// Whether this node starts no elections on its own, see
+    /// [`Raft::pause_elections`](crate::Raft::pause_elections).
     pub elections_paused: bool,
     /// Whether this node sends no periodic heartbeats, see
     /// [`Raft::pause_heartbeats`](crate::Raft::pause_heartbeats).
     pub heartbeats_paused: bool,
     /// Whether a log write has been in flight for longer than
-    /// [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms). The node neither leads nor campaigns until it
-    /// completes.
+    /// [`write_stall_timeout_ms`](crate::Tuning::write_stall_timeout_ms). The node neither leads nor
+    /// campaigns until it completes.
     pub disk_stalled: bool,
     /// Bytes of entries in memory: up to `tail_bytes_max` of durable ones, and all that are not yet durable.
     pub tail_bytes: u64,
@@ -260,16 +263,18 @@ impl<C: TypeConfig> RaftMetrics<C> {
         self.standing != Standing::Outsider && self.membership.membership.is_voter(self.id)
     }
 
-    /// Whether this node knows that the removal of node `id`, which may be itself, is committed. Only then may the stores of `id` be
-    /// [deleted](crate::guide::membership#removing-a-node). `false` proves nothing: this node may lag, or have
-    /// [forgotten](crate::guide::membership#former-members) an old removal. On a node that lags,
-    /// `true` may concern the former member of an id that has [returned](crate::guide::membership#reusing-a-node-id).
+    /// Whether this node knows that the removal of node `id`, which may be itself, is committed. Only then
+    /// may the stores of `id` be [deleted](crate::guide::membership#removing-a-node). `false` proves nothing:
+    /// this node may lag, or have [forgotten](crate::guide::membership#former-members) an old removal. On a
+    /// node that lags, `true` may concern the former member of an id that has
+    /// [returned](crate::guide::membership#reusing-a-node-id).
     pub fn is_removed(&self, id: C::NodeId) -> bool {
         if id == self.id {
             return self.standing == Standing::Removed;
         }
         let MembershipAt { log_id, membership } = &self.membership;
-        // A node that is catching up may see a membership from before a disaster recovery, which frees all ids.
+        // A node that is catching up may see a membership from before a disaster recovery, which frees all
+        // ids.
         let is_committed = self.standing != Standing::Outsider && log_id.index <= self.committed;
         is_committed && membership.store(id).is_some() && !membership.is_member(id)
     }

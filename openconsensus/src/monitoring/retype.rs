@@ -1,7 +1,7 @@
 //! Converts values between two `TypeConfig`s that have the same node types.
 //!
-//! The service crate converts them to a configuration of its own, so that its administration is compiled once, and not again in each
-//! application.
+//! The service crate converts them to a configuration of its own, so that its administration is compiled
+//! once, and not again in each application.
 
 use crate::message::SnapshotMeta;
 use crate::monitoring::health::Health;

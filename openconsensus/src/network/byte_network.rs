@@ -47,13 +47,14 @@ use wire::{Header, Piece, Request, Response};
 /// For this long after a failed heartbeat, a query of the peer's schema fails without a call.
 const DOWN_FOR: Duration = Duration::from_millis(500);
 
-/// Responses carry replies only for this long after a successful call to the caller's address in the membership. Then the replies
-/// travel as calls, until one succeeds. So a leader that its followers cannot call, and that thus serves none of
-/// their clients, loses its quorum.
+/// Responses carry replies only for this long after a successful call to the caller's address in the
+/// membership. Then the replies travel as calls, until one succeeds. So a leader that its followers cannot
+/// call, and that thus serves none of their clients, loses its quorum.
 const CALLABLE_ELECTION_TIMEOUTS: u32 = 3;
 
-/// Small messages wait for an earlier call for at most the election timeout divided by this, which ends before
-/// their own call is late. The earlier one may be connecting, while they hold all open connections of the pool.
+/// Small messages wait for an earlier call for at most the election timeout divided by this, which ends
+/// before their own call is late. The earlier one may be connecting, while they hold all open connections of
+/// the pool.
 const OVERTAKE_DIVISOR: u32 = 3;
 
 /// A call from bytes to bytes, such as an HTTP POST or a unary RPC. [`ByteNetwork`] turns it into a
@@ -72,10 +73,10 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         request: Vec<u8>,
     ) -> impl Future<Output = io::Result<Vec<u8>>> + MaybeSend;
 
-    /// A hint to close the connections to `peer` at `node`, and to stop reconnecting. Either the network has not
-    /// needed them for 10 to 20 seconds, as after a removal or move, or a [`ByteNetwork`] has reached the wrong
-    /// node on one. A later call, which may already have begun, must connect again. Must not block.
-    /// The default does nothing.
+    /// A hint to close the connections to `peer` at `node`, and to stop reconnecting. Either the network has
+    /// not needed them for 10 to 20 seconds, as after a removal or move, or a [`ByteNetwork`] has reached the
+    /// wrong node on one. A later call, which may already have begun, must connect again. Must not block. The
+    /// default does nothing.
     fn forget(&self, peer: C::NodeId, node: &C::Node) {
         let _ = (peer, node);
     }
@@ -96,8 +97,8 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 /// network.
 ///
 /// It pipelines and orders messages, sends snapshots in chunks, learns return addresses, reports unreachable
-/// peers and exchanges schemas. It rejects a call for another cluster, node, codec or schema, but does not authenticate peers. See [the
-/// guide](crate::guide::custom_parts#a-transport-in-one-function).
+/// peers and exchanges schemas. It rejects a call for another cluster, node, codec or schema, but does not
+/// authenticate peers. See [the guide](crate::guide::custom_parts#a-transport-in-one-function).
 ///
 /// ```
 /// # use openconsensus::*;
@@ -118,16 +119,17 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 ///
 /// # Calls per write
 ///
-/// A follower returns its reply to an append or heartbeat in the response to that call, if the reply is ready within 5 ms. A slower reply travels
-/// as a call of its own, so a slow disk keeps no call open. A near peer gets fewer, larger batches of entries, while a distant peer gets up to
-/// eight calls at once.
+/// A follower returns its reply to an append or heartbeat in the response to that call, if the reply is ready
+/// within 5 ms. A slower reply travels as a call of its own, so a slow disk keeps no call open. A near peer
+/// gets fewer, larger batches of entries, while a distant peer gets up to eight calls at once.
 ///
-/// A write takes two calls on three voters if another follows within 3 ms of its response, and concurrent writes share them. Otherwise it takes
-/// four: an append and a commit notice for each follower.
+/// A write takes two calls on three voters if another follows within 3 ms of its response, and concurrent
+/// writes share them. Otherwise it takes four: an append and a commit notice for each follower.
 ///
-/// **Every node must still be able to call every other.** A leader whose listener has died, or that a firewall hides, could otherwise keep leading
-/// on the responses to its own calls, and serve no client of another node. So a follower regularly sends its replies as calls. A leader that its
-/// followers cannot call loses its quorum within about a second, by default.
+/// **Every node must still be able to call every other.** A leader whose listener has died, or that a
+/// firewall hides, could otherwise keep leading on the responses to its own calls, and serve no client of
+/// another node. So a follower regularly sends its replies as calls. A leader that its followers cannot call
+/// loses its quorum within about a second, by default.
 ///
 /// # Limits
 ///
@@ -140,8 +142,8 @@ pub trait ByteTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 /// | incoming snapshots | 256. Each expires after three `request_timeout_ms` without a call |
 /// | the buffer of an incoming snapshot | 32 KiB until its install begins, and then 8 MiB, plus one request |
 ///
-/// A forwarded write must arrive within `read_timeout_ms`, however many calls it takes. [`RequestNetworkLimits`] has the limits of queues
-/// and timeouts.
+/// A forwarded write must arrive within `read_timeout_ms`, however many calls it takes.
+/// [`RequestNetworkLimits`] has the limits of queues and timeouts.
 pub struct ByteNetwork<C: TypeConfig, K> {
     inner: Arc<Inner<C, K>>,
 }
@@ -215,32 +217,33 @@ impl<C: TypeConfig, K: EntryCodec<C>> ByteNetwork<C, K> {
         self.inner.lanes.attach_host(host);
     }
 
-    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on
-    /// the runtime from which this is called.
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its
+    /// tasks on the runtime from which this is called.
     pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
         self.inner.lanes.attach(receiver, &Binding::current());
     }
 
     /// Handles the request of a peer's [`ByteTransport::call`], and returns the response for it.
     ///
-    /// Run calls concurrently, because one may wait for an earlier one that it has overtaken. It also waits up
-    /// to 5 ms for the node's replies, which the response carries. It is safe to cancel, and works on any thread or executor.
+    /// Run calls concurrently, because one may wait for an earlier one that it has overtaken. It also waits
+    /// up to 5 ms for the node's replies, which the response carries. It is safe to cancel, and works on any
+    /// thread or executor.
     ///
     /// # Errors
     ///
     /// * [`NotConnected`](io::ErrorKind::NotConnected): the node has stopped, or is not attached yet.
     /// * The kinds of [`ByteForm::from_bytes`]: the bytes are not a request that this program can decode.
     ///
-    /// Fail the peer's call in any way. If a node can restart inside its process, closing the connection lets the
-    /// peer reach the new one. Other failures travel in the response.
+    /// Fail the peer's call in any way. If a node can restart inside its process, closing the connection lets
+    /// the peer reach the new one. Other failures travel in the response.
     pub fn handle(&self, request: impl Into<Bytes>) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let (inner, request) = (self.inner.clone(), request.into());
         Box::pin(async move { Ok(inner.respond(without_slack(request)).await?.encode()) })
     }
 }
 
-/// Decoded entries keep their bytes. A slice of a server's read buffer would pin all of that buffer, which no limit counts, and make the
-/// server allocate a new one for each request.
+/// Decoded entries keep their bytes. A slice of a server's read buffer would pin all of that buffer, which no
+/// limit counts, and make the server allocate a new one for each request.
 fn without_slack(request: Bytes) -> Bytes {
     /// A request keeps its buffer if the unused part is at most this fraction (1/8) of its length.
     const SLACK_DIVISOR: usize = 8;
@@ -310,7 +313,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Inner<C, K> {
         let node = K::decode_node(header.node.to_vec().into()).map_err(CodecError::into_unsupported)?;
         self.client.address.on_heard(from);
         let whole = (piece.offset == 0 && piece.is_last).then(|| piece.data.clone());
-        // The request's checksum covers a whole batch. One in pieces needs its own, which also covers their order.
+        // The request's checksum covers a whole batch. One in pieces needs its own, which also covers their
+        // order.
         let decode = |bytes| Kind::Messages.decode_intact(bytes, Field::<C, K, _>::take);
         let whole: Option<Vec<Message<C>>> = whole.map(decode).transpose()?;
         let is_small = whole.as_ref().is_some_and(|messages| !messages.iter().any(Message::is_bulk));

@@ -1,7 +1,8 @@
 //! `FairQueue`: the messages that wait for one connection, in an order that lets no group delay the others.
 //!
-//! A short queue is first in, first out. In a longer one the groups take turns by deficit round robin, so each gets the same
-//! share of the bytes, and a small message passes the backlog of other groups. The messages of one group keep their order.
+//! A short queue is first in, first out. In a longer one the groups take turns by deficit round robin, so
+//! each gets the same share of the bytes, and a small message passes the backlog of other groups. The
+//! messages of one group keep their order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -104,8 +105,8 @@ impl<C: TypeConfig> FairQueue<C> {
         self.ready.push_front((message, bytes));
     }
 
-    /// Makes room for `message` in a full queue: drops the newest message of a group that has queued more than its own group would.
-    /// Returns whether there was one.
+    /// Makes room for `message` in a full queue: drops the newest message of a group that has queued more
+    /// than its own group would. Returns whether there was one.
     pub fn drop_for(&mut self, message: &Message<C>) -> bool {
         let own_bytes = self.backlog_bytes(message.recipient.group) + message.size_bytes();
         let largest = self.backlogs.get_mut(&self.largest);

@@ -10,15 +10,15 @@ use crate::raft::{Raft, WeakRaft};
 use crate::runtime::{BoxFuture, MaybeSend, MaybeSync, SnapshotStream};
 use crate::types::{GroupId, TypeConfig};
 
-/// The destination of a network's incoming traffic. Implemented by [`Raft`], [`Host`] and [`WeakRaft`], and by tests or
-/// proxies.
+/// The destination of a network's incoming traffic. Implemented by [`Raft`], [`Host`] and [`WeakRaft`], and
+/// by tests or proxies.
 pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Delivers a peer's messages in order. Read no more from its connection until this resolves. See
     /// [`Raft::receive`].
     fn receive(&self, from: C::NodeId, messages: Vec<Message<C>>) -> BoxFuture<'_, Result<(), Fatal>>;
 
-    /// Delivers a snapshot. `data` must end with an error if the transfer is interrupted, incomplete or corrupt. See
-    /// [`Raft::receive_snapshot`].
+    /// Delivers a snapshot. `data` must end with an error if the transfer is interrupted, incomplete or
+    /// corrupt. See [`Raft::receive_snapshot`].
     fn receive_snapshot(
         &self,
         request: InstallSnapshot<C>,
@@ -35,20 +35,23 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         None
     }
 
-    /// Whether the node has stopped for good. A network then fails all calls, also those that it would reject or answer itself,
-    /// so that callers reconnect. It must be cheap. The default is `false`. A wrapper must forward it.
+    /// Whether the node has stopped for good. A network then fails all calls, also those that it would reject
+    /// or answer itself, so that callers reconnect. It must be cheap. The default is `false`. A wrapper must
+    /// forward it.
     fn has_stopped(&self) -> bool {
         false
     }
 
-    /// The nodes that this delivers to, with their groups, for the provided networks. A node without a host has group 0.
+    /// The nodes that this delivers to, with their groups, for the provided networks. A node without a host
+    /// has group 0.
     #[doc(hidden)]
     fn local_nodes(&self) -> Vec<(GroupId, Raft<C>)> {
         Vec::new()
     }
 
-    /// Whether the network must deliver calls for `wanted`, which is not its id. A restored node may have taken the address of an
-    /// ancestor's member under another id, and [fences](crate::guide::failures#fencing) the callers.
+    /// Whether the network must deliver calls for `wanted`, which is not its id. A restored node may have
+    /// taken the address of an ancestor's member under another id, and
+    /// [fences](crate::guide::failures#fencing) the callers.
     #[doc(hidden)]
     fn takes_calls_for(&self, wanted: &str) -> bool {
         let [(0, node)] = &self.local_nodes()[..] else { return false };
@@ -58,8 +61,8 @@ pub trait Receiver<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
             && membership.nodes().keys().all(|id| C::host(*id).to_string() != wanted)
     }
 
-    /// Reports that the network has rejected a call to `wanted` under this cluster's name. Returns a better error if that node is here,
-    /// although its network has another id, `network`.
+    /// Reports that the network has rejected a call to `wanted` under this cluster's name. Returns a better
+    /// error if that node is here, although its network has another id, `network`.
     #[doc(hidden)]
     fn on_call_rejected(&self, network: C::NodeId, wanted: &str) -> Option<String> {
         let (_, node) = self.local_nodes().into_iter().next()?;

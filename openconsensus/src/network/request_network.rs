@@ -41,13 +41,15 @@ use lanes::{Batch, Capacity, Carrier, Lanes};
 pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// Delivers messages in order, and resolves when the peer's [`Raft::receive`] has returned.
     ///
-    /// The network waits for at most three calls per peer: for small messages, bulk data, and responses without an address.
-    /// A [late call](crate::guide::custom_parts#late-calls) may stay open beside the next, which may wait for
-    /// it, as for a connection under a mutex. Bulk data needs a connection of its own, so two per peer are enough.
-    /// The future is dropped on timeout. Failed calls are not retried, because Raft retransmits.
+    /// The network waits for at most three calls per peer: for small messages, bulk data, and responses
+    /// without an address. A [late call](crate::guide::custom_parts#late-calls) may stay open beside the
+    /// next, which may wait for it, as for a connection under a mutex. Bulk data needs a connection of its
+    /// own, so two per peer are enough. The future is dropped on timeout. Failed calls are not retried,
+    /// because Raft retransmits.
     ///
-    /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers, along with this node's id and
-    /// address. The receiver passes those to [`RequestNetwork::remember`], without which a joining node cannot respond.
+    /// Send `messages` in their [`ByteForm`](crate::ByteForm), which encodes entries once for all peers,
+    /// along with this node's id and address. The receiver passes those to [`RequestNetwork::remember`],
+    /// without which a joining node cannot respond.
     fn deliver(
         &self,
         peer: C::NodeId,
@@ -55,8 +57,8 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
         messages: Vec<Message<C>>,
     ) -> impl Future<Output = Result<(), NetworkError>> + MaybeSend;
 
-    /// Streams a snapshot to the peer's [`Raft::receive_snapshot`] and returns the response. If this future is dropped
-    /// or the connection breaks, the peer's stream must end with an error.
+    /// Streams a snapshot to the peer's [`Raft::receive_snapshot`] and returns the response. If this future
+    /// is dropped or the connection breaks, the peer's stream must end with an error.
     fn deliver_snapshot(
         &self,
         peer: C::NodeId,
@@ -103,8 +105,8 @@ pub trait RequestTransport<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
 /// With errors in 5 % of the calls, writes, catch-up and snapshots keep over 70 % of their rate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestNetworkLimits {
-    /// The maximum bytes queued per peer, separately for bulk and small messages. Further messages are dropped. Default
-    /// 32 MiB.
+    /// The maximum bytes queued per peer, separately for bulk and small messages. Further messages are
+    /// dropped. Default 32 MiB.
     pub queue_bytes_max: u64,
     /// The maximum bytes of messages in flight per peer and class. A larger message is sent alone. The
     /// transport's size limit and failed requests lower it.
@@ -116,8 +118,8 @@ pub struct RequestNetworkLimits {
     pub request_timeout_ms: u64,
     /// The maximum backoff after the first failure that is not stray. Default 20.
     pub backoff_ms_min: u64,
-    /// The backoff doubles with each failure, up to this. Keep it below the election timeout, so that a returning peer
-    /// hears from the leader in time. Default 200.
+    /// The backoff doubles with each failure, up to this. Keep it below the election timeout, so that a
+    /// returning peer hears from the leader in time. Default 200.
     pub backoff_ms_max: u64,
 }
 
@@ -177,8 +179,8 @@ where
     R: AsyncRuntime,
     T: RequestTransport<C>,
 {
-    /// A network that delivers through `transport`. Its tasks run on `runtime`, one and up to three for each peer,
-    /// and end when they are idle or the last clone is dropped.
+    /// A network that delivers through `transport`. Its tasks run on `runtime`, one and up to three for each
+    /// peer, and end when they are idle or the last clone is dropped.
     pub fn new(runtime: R, transport: T, limits: RequestNetworkLimits) -> Self {
         let (transport, binding) = (Arc::new(transport), Binding::default());
         let executor = Arc::new(binding.bind(runtime));
@@ -195,7 +197,8 @@ where
     }
 
     /// Reports unreachable peers to `raft`, which then sends them less, and derives the timeouts of calls
-    /// from its election timeout. Until then, each call has the whole `request_timeout_ms`. Does not keep the node alive.
+    /// from its election timeout. Until then, each call has the whole `request_timeout_ms`. Does not keep the
+    /// node alive.
     pub fn attach(&self, raft: &Raft<C>) {
         self.inner.lanes.attach(Arc::new(raft.downgrade()), raft.binding());
     }
@@ -205,8 +208,8 @@ where
         self.inner.lanes.attach_host(host);
     }
 
-    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its tasks on
-    /// the runtime from which this is called.
+    /// As [`attach`](Self::attach), for a test or proxy. The network keeps `receiver` alive, and runs its
+    /// tasks on the runtime from which this is called.
     pub fn attach_receiver(&self, receiver: Arc<dyn Receiver<C>>) {
         self.inner.lanes.attach(receiver, &Binding::current());
     }
@@ -217,11 +220,11 @@ where
         self.attach_receiver(Arc::new(Callback(report)));
     }
 
-    /// Sets the address for responses to a peer that the membership does not list, or that has moved. A joining node
-    /// needs it to respond to its first leader.
+    /// Sets the address for responses to a peer that the membership does not list, or that has moved. A
+    /// joining node needs it to respond to its first leader.
     ///
-    /// Take it from your configuration or from the peer's request. The latter also lets a node of another cluster,
-    /// which may have a member's id, learn why it is rejected.
+    /// Take it from your configuration or from the peer's request. The latter also lets a node of another
+    /// cluster, which may have a member's id, learn why it is rejected.
     ///
     /// The network keeps at least the 4,096 addresses that were last set or used.
     pub fn remember(&self, peer: C::NodeId, node: C::Node) {

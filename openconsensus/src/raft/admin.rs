@@ -26,7 +26,8 @@ use super::Raft;
 /// How long `initialize` waits for all nodes to become voters. They have already responded once by then.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For this long, `initialize` repeats a handshake that a node has not responded to. A first connect can outlast one.
+/// For this long, `initialize` repeats a handshake that a node has not responded to. A first connect can
+/// outlast one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<C: TypeConfig> Raft<C> {
@@ -45,7 +46,8 @@ impl<C: TypeConfig> Raft<C> {
     /// * [`InitializeError::AlreadyInitialized`]: this node already belongs to a cluster.
     /// * [`InitializeError::Join`]: another node is unreachable or cannot join, or a cluster is calling this
     ///   node as a member. Nothing was written; fix it and retry.
-    /// * [`InitializeError::Incomplete`]: the cluster exists, but some nodes are not voters after ten seconds.
+    /// * [`InitializeError::Incomplete`]: the cluster exists, but some nodes are not voters after ten
+    ///   seconds.
     #[doc(alias = "bootstrap")]
     pub async fn initialize(&self, nodes: BTreeMap<C::NodeId, C::Node>) -> Result<(), InitializeError<C>> {
         self.shared().admission.admit_nodes(&nodes).map_err(InitializeError::Join)?;
@@ -116,16 +118,17 @@ impl<C: TypeConfig> Raft<C> {
         self.metrics().latest().is_initialized()
     }
 
-    /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the leader tries
-    /// the voters [from best to worst](crate::guide::health#choosing-a-successor).
+    /// Transfers leadership to `target` and returns the new leader (Raft thesis, 3.10). With `None`, the
+    /// leader tries the voters [from best to worst](crate::guide::health#choosing-a-successor).
     ///
-    /// Works on any node: a follower waits for a leader and forwards the request. Does nothing if `target` already
-    /// leads. The leader rejects a `target` that has not [caught up](crate::guide::membership#when-a-node-has-caught-up).
+    /// Works on any node: a follower waits for a leader and forwards the request. Does nothing if `target`
+    /// already leads. The leader rejects a `target` that has not [caught
+    /// up](crate::guide::membership#when-a-node-has-caught-up).
     ///
-    /// Writes wait while the target catches up and takes over, usually for about a round trip. The leader resumes if
-    /// the target stops responding or [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms) passes. Another call
-    /// can name a different target, or the leader to cancel, and a membership change can remove the target. A target that has already
-    /// been told to campaign may still win.
+    /// Writes wait while the target catches up and takes over, usually for about a round trip. The leader
+    /// resumes if the target stops responding or [`transfer_timeout_ms`](crate::Tuning::transfer_timeout_ms)
+    /// passes. Another call can name a different target, or the leader to cancel, and a membership change can
+    /// remove the target. A target that has already been told to campaign may still win.
     /// [`transfer_to`](crate::RaftMetrics::transfer_to) shows the current target.
     ///
     /// # Errors
@@ -133,8 +136,8 @@ impl<C: TypeConfig> Raft<C> {
     /// The leader is unchanged, except possibly after [`TransferError::TimedOut`], [`TransferError::Failed`],
     /// [`TransferError::NotAnswered`] and [`Fatal`].
     ///
-    /// The call returns within `2 * transfer_timeout_ms + 5 * election_timeout_ms_max`, plus `transfer_timeout_ms` for
-    /// each further voter that is tried.
+    /// The call returns within `2 * transfer_timeout_ms + 5 * election_timeout_ms_max`, plus
+    /// `transfer_timeout_ms` for each further voter that is tried.
     pub async fn transfer_leadership(
         &self,
         target: Option<C::NodeId>,
@@ -158,14 +161,16 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Shuts down gracefully: transfers leadership if this node leads, then calls [`shutdown`](Self::shutdown). The
-    /// node remains a member and may be restarted. Returns the successor, or `None` if this node was not the leader or
-    /// is the only voter. Let this node's writes complete first: those in flight end as `Unknown`.
+    /// Shuts down gracefully: transfers leadership if this node leads, then calls
+    /// [`shutdown`](Self::shutdown). The node remains a member and may be restarted. Returns the successor,
+    /// or `None` if this node was not the leader or is the only voter. Let this node's writes complete first:
+    /// those in flight end as `Unknown`.
     ///
     /// # Errors
     ///
-    /// The transfer failed. The node has stopped anyway, and the others elect a leader. This can take as long as
-    /// [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call `shutdown`.
+    /// The transfer failed. The node has stopped anyway, and the others elect a leader. This can take as long
+    /// as [`transfer_leadership`](Self::transfer_leadership); to stop sooner, drop the future and call
+    /// `shutdown`.
     #[doc(alias = "graceful_shutdown")]
     pub async fn leave(&self) -> Result<Option<C::NodeId>, TransferError<C>> {
         self.shared().is_stop_graceful.store(true, Ordering::Relaxed);
@@ -184,8 +189,8 @@ impl<C: TypeConfig> Raft<C> {
         successor
     }
 
-    /// A follower may not know yet that the latest acknowledged writes are committed. A read tells it, whether it or its leader is about to
-    /// stop. A quiesced group has no such writes.
+    /// A follower may not know yet that the latest acknowledged writes are committed. A read tells it,
+    /// whether it or its leader is about to stop. A quiesced group has no such writes.
     pub(crate) async fn confirm_commit(&self) {
         let shared = self.shared();
         let is_due = shared.avoids_replay.load(Ordering::Relaxed) && self.leader().is_some();
@@ -207,12 +212,12 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().stop(Fatal::Stopped);
     }
 
-    /// Builds a snapshot on this node (Raft paper, section 7) and returns its metadata once it is durable. It joins a
-    /// build in progress, and reuses a snapshot from this run if nothing has been applied since. The state
-    /// machine [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
+    /// Builds a snapshot on this node (Raft paper, section 7) and returns its metadata once it is durable. It
+    /// joins a build in progress, and reuses a snapshot from this run if nothing has been applied since. The
+    /// state machine [chooses the entry](crate::RaftStateMachine::build_snapshot) that it ends with.
     ///
-    /// A node whose state is [stored once](crate::guide::sizing#a-state-that-is-stored-once) keeps a snapshot from
-    /// then on, for as long as it runs.
+    /// A node whose state is [stored once](crate::guide::sizing#a-state-that-is-stored-once) keeps a snapshot
+    /// from then on, for as long as it runs.
     ///
     /// # Errors
     ///
@@ -230,11 +235,11 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Builds a [`snapshot`](Self::snapshot) and opens it as a backup for [`restore_cluster`](crate::restore_cluster).
-    /// Later snapshots do not affect the stream.
+    /// Builds a [`snapshot`](Self::snapshot) and opens it as a backup for
+    /// [`restore_cluster`](crate::restore_cluster). Later snapshots do not affect the stream.
     ///
-    /// It covers at least the entry `upto`. Pass the result of [`read`](Self::read) to include every acknowledged
-    /// write, or 0 to accept a stale state when there is no quorum.
+    /// It covers at least the entry `upto`. Pass the result of [`read`](Self::read) to include every
+    /// acknowledged write, or 0 to accept a stale state when there is no quorum.
     ///
     /// # Errors
     ///
@@ -248,7 +253,8 @@ impl<C: TypeConfig> Raft<C> {
         self.check_state().map_err(|_| SnapshotError::Diverged)?;
         let mut last = self.request_snapshot().await?.last;
         if last.index < upto {
-            // The call joined a build that was already running. The next build covers everything applied so far.
+            // The call joined a build that was already running. The next build covers everything applied so
+            // far.
             last = self.request_snapshot().await?.last;
         }
         if last.index < upto {
@@ -270,14 +276,15 @@ impl<C: TypeConfig> Raft<C> {
         })
     }
 
-    /// Durably purges the local log up to and including `upto`. Returns the last purged entry, which may be a later
-    /// one. Use it to free disk space; log compaction is otherwise automatic.
+    /// Durably purges the local log up to and including `upto`. Returns the last purged entry, which may be a
+    /// later one. Use it to free disk space; log compaction is otherwise automatic.
     ///
     /// It overrides [`log_keep_entries`](crate::Config::log_keep_entries),
     /// [`log_keep_bytes`](crate::Tuning::log_keep_bytes) and
-    /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max), so lagging peers may need a snapshot. It never
-    /// purges beyond the latest snapshot or [flush](crate::guide::sizing#a-state-that-is-stored-once), or a snapshot
-    /// that is being sent. A witness keeps what those settings retain, and so may purge less.
+    /// [`log_hold_entries_max`](crate::Tuning::log_hold_entries_max), so lagging peers may need a snapshot.
+    /// It never purges beyond the latest snapshot or
+    /// [flush](crate::guide::sizing#a-state-that-is-stored-once), or a snapshot that is being sent. A witness
+    /// keeps what those settings retain, and so may purge less.
     ///
     /// # Errors
     ///
@@ -291,8 +298,9 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Campaigns now, as if the election timeout had passed. With [`pre_vote`](crate::Tuning::pre_vote), this cannot
-    /// depose a healthy leader. Does nothing on a leader or non-voter. A sole voter [skips its start wait](Self::skip_start_wait).
+    /// Campaigns now, as if the election timeout had passed. With [`pre_vote`](crate::Tuning::pre_vote), this
+    /// cannot depose a healthy leader. Does nothing on a leader or non-voter. A sole voter [skips its start
+    /// wait](Self::skip_start_wait).
     ///
     /// # Errors
     ///
@@ -304,8 +312,9 @@ impl<C: TypeConfig> Raft<C> {
     /// Starts an election even if that deposes a healthy leader. For emergencies and tests; prefer
     /// [`transfer_leadership`](Self::transfer_leadership). Does nothing on a leader or non-voter.
     ///
-    /// With leases, it also does nothing for [`election_timeout_ms`](crate::Config::election_timeout_ms) after a
-    /// heartbeat or, unless it is [the only voter](crate::guide::reads#lease-reads), a restart. [`campaigns_refused`](crate::monitoring::Counters::campaigns_refused) counts those calls.
+    /// With leases, it also does nothing for [`election_timeout_ms`](crate::Config::election_timeout_ms)
+    /// after a heartbeat or, unless it is [the only voter](crate::guide::reads#lease-reads), a restart.
+    /// [`campaigns_refused`](crate::monitoring::Counters::campaigns_refused) counts those calls.
     ///
     /// # Errors
     ///
@@ -314,17 +323,18 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::ForceCampaign))
     }
 
-    /// Pauses or resumes this node's automatic campaigns, for example during maintenance. Not persisted; shown as
-    /// [`elections_paused`](crate::RaftMetrics::elections_paused).
+    /// Pauses or resumes this node's automatic campaigns, for example during maintenance. Not persisted;
+    /// shown as [`elections_paused`](crate::RaftMetrics::elections_paused).
     ///
-    /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers still work.
-    /// A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it. One that stops or is stuck
-    /// prefers a voter that is healthy and current.
-    /// An election in progress may still succeed, but a pre-vote is abandoned. After it has accepted a transfer, the node waits for
-    /// late votes, but starts no second election.
+    /// The node still votes, follows and leads, and [`campaign`](Self::campaign) and leadership transfers
+    /// still work. A leader that is merely [slow](crate::guide::health#a-slow-node) does not choose it. One
+    /// that stops or is stuck prefers a voter that is healthy and current. An election in progress may still
+    /// succeed, but a pre-vote is abandoned. After it has accepted a transfer, the node waits for late votes,
+    /// but starts no second election.
     ///
-    /// If other voters campaign for two maximum election timeouts and none wins, as when this node has the newest log, it
-    /// campaigns too, and then transfers leadership. With all voters paused there is no failover.
+    /// If other voters campaign for two maximum election timeouts and none wins, as when this node has the
+    /// newest log, it campaigns too, and then transfers leadership. With all voters paused there is no
+    /// failover.
     ///
     /// # Errors
     ///
@@ -333,10 +343,11 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::PauseElections { paused }))
     }
 
-    /// Reports whether this node's disk is so full that the application rejects writes. Call it when that changes. Not persisted; shown as
-    /// [`HealthFault::DiskFull`](crate::HealthFault::DiskFull).
+    /// Reports whether this node's disk is so full that the application rejects writes. Call it when that
+    /// changes. Not persisted; shown as [`HealthFault::DiskFull`](crate::HealthFault::DiskFull).
     ///
-    /// The node still replicates, votes and accepts writes. As leader it hands over to a healthy voter whose disk is not full.
+    /// The node still replicates, votes and accepts writes. As leader it hands over to a healthy voter whose
+    /// disk is not full.
     ///
     /// # Errors
     ///
@@ -349,11 +360,12 @@ impl<C: TypeConfig> Raft<C> {
         self.push(Event::input(Input::Moved { has_moved }))
     }
 
-    /// Pauses or resumes this node's periodic heartbeats, for tests or to end its leadership without a transfer. Not
-    /// persisted; shown as [`heartbeats_paused`](crate::RaftMetrics::heartbeats_paused).
+    /// Pauses or resumes this node's periodic heartbeats, for tests or to end its leadership without a
+    /// transfer. Not persisted; shown as [`heartbeats_paused`](crate::RaftMetrics::heartbeats_paused).
     ///
-    /// Appends, commits and ReadIndex rounds continue, but lost appends are not resent until the next heartbeat. The
-    /// followers of an idle leader elect another, and with [`check_quorum`](crate::Tuning::check_quorum) it steps down.
+    /// Appends, commits and ReadIndex rounds continue, but lost appends are not resent until the next
+    /// heartbeat. The followers of an idle leader elect another, and with
+    /// [`check_quorum`](crate::Tuning::check_quorum) it steps down.
     ///
     /// # Errors
     ///
@@ -365,13 +377,14 @@ impl<C: TypeConfig> Raft<C> {
     /// Replaces this node's whole configuration at run time. Not persisted, so also update what you pass to
     /// [`start`](Self::start).
     ///
-    /// Operations in flight keep their deadlines. [The guide](crate::guide::sizing#changing-settings-at-run-time) gives the order for changing
-    /// timeouts across nodes.
+    /// Operations in flight keep their deadlines. [The
+    /// guide](crate::guide::sizing#changing-settings-at-run-time) gives the order for changing timeouts
+    /// across nodes.
     ///
     /// # Errors
     ///
-    /// A value is invalid, or leases depend on it ([`ValidConfig::change`](crate::engine::ValidConfig::change)). Nothing
-    /// changed.
+    /// A value is invalid, or leases depend on it
+    /// ([`ValidConfig::change`](crate::engine::ValidConfig::change)). Nothing changed.
     pub fn reconfigure(&self, config: Config) -> Result<(), ConfigError> {
         self.shared().reconfigure(config)
     }
@@ -382,8 +395,8 @@ impl<C: TypeConfig> Raft<C> {
     }
 
     /// Forgets the leader, so that this node may vote at once instead of after
-    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) (thesis 4.2.3; ForgetLeader in etcd/raft). Use it
-    /// when you know that the leader is dead, then call [`campaign`](Self::campaign) on another voter.
+    /// [`election_timeout_ms`](crate::Config::election_timeout_ms) (thesis 4.2.3; ForgetLeader in etcd/raft).
+    /// Use it when you know that the leader is dead, then call [`campaign`](Self::campaign) on another voter.
     ///
     /// The term, vote, log and election timer are unchanged. The next message from a live leader undoes it.
     ///

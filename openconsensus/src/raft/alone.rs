@@ -9,18 +9,20 @@ use crate::types::TypeConfig;
 
 use super::Raft;
 
-/// For how many maximum election timeouts after the stall timeout a call waits for the first election of a sole voter.
+/// For how many maximum election timeouts after the stall timeout a call waits for the first election of a
+/// sole voter.
 const ELECTION_TIMEOUTS: u64 = 10;
 
 impl<C: TypeConfig> Raft<C> {
-    /// Ends the [start wait](crate::guide::membership#the-start-wait), so that a sole voter leads at once, and
-    /// [`initialize`](Self::initialize) proceeds at once.
+    /// Ends the [start wait](crate::guide::membership#the-start-wait), so that a sole voter leads at once,
+    /// and [`initialize`](Self::initialize) proceeds at once.
     ///
-    /// It is for tests, and for programs whose cluster never gains a node. In any other, a node that has lost its disk or runs on an
-    /// old copy would serve a second history.
+    /// It is for tests, and for programs whose cluster never gains a node. In any other, a node that has lost
+    /// its disk or runs on an old copy would serve a second history.
     ///
-    /// With leases, a leader that has just removed or demoted itself may still hold this node's promise. Unless its stores rule that out, the
-    /// sole voter still waits for `election_timeout_ms`. It owes no promise after a bootstrap, restore, recovery or import.
+    /// With leases, a leader that has just removed or demoted itself may still hold this node's promise.
+    /// Unless its stores rule that out, the sole voter still waits for `election_timeout_ms`. It owes no
+    /// promise after a bootstrap, restore, recovery or import.
     pub fn skip_start_wait(&self) {
         self.end_start_wait_at(self.shared().clock.now());
     }
@@ -37,7 +39,8 @@ impl<C: TypeConfig> Raft<C> {
         let _ = self.push(Event::input(Input::EndStartWait { at }));
     }
 
-    /// If this node is a sole voter that has not led since its start, waits until it accepts the calls that need a leader.
+    /// If this node is a sole voter that has not led since its start, waits until it accepts the calls that
+    /// need a leader.
     pub(super) async fn await_sole_election(&self) {
         let is_due = |metrics: &RaftMetrics<C>| {
             let membership = &metrics.membership.membership;

@@ -16,10 +16,11 @@ impl<C: TypeConfig> Raft<C> {
     /// Checks that all members have the same state. Call it on the leader.
     ///
     /// Every member captures its state at the leader's last index, and computes a
-    /// [digest](crate::RaftStateMachine::state_digest) of it while writes continue. Each then shows the result in
-    /// [`has_diverged`](crate::MetricsWatch::has_diverged), and one that differs
-    /// [stops serving](crate::guide::failures#when-replicas-differ). A member that is down, or has not finished within `timeout`, is reported
-    /// as not compared. See [the guide](crate::guide::failures#comparing-replicas).
+    /// [digest](crate::RaftStateMachine::state_digest) of it while writes continue. Each then shows the
+    /// result in [`has_diverged`](crate::MetricsWatch::has_diverged), and one that differs [stops
+    /// serving](crate::guide::failures#when-replicas-differ). A member that is down, or has not finished
+    /// within `timeout`, is reported as not compared. See [the
+    /// guide](crate::guide::failures#comparing-replicas).
     ///
     /// Concurrent calls share one comparison, which is abandoned if all of them are cancelled.
     ///
@@ -36,8 +37,9 @@ impl<C: TypeConfig> Raft<C> {
         comparison.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }
 
-    /// Clears the verdict that this node has [diverged](crate::guide::failures#when-replicas-differ), so that it serves its state
-    /// again, and accepts a snapshot that replaces it. A later comparison may repeat the verdict.
+    /// Clears the verdict that this node has [diverged](crate::guide::failures#when-replicas-differ), so that
+    /// it serves its state again, and accepts a snapshot that replaces it. A later comparison may repeat the
+    /// verdict.
     ///
     /// # Errors
     ///

@@ -20,7 +20,8 @@ impl<C: TypeConfig> Raft<C> {
         successors.await.unwrap_or_default()
     }
 
-    /// Like [`change_membership`](Self::change_membership), but a follower forwards it whatever `forward_writes` is.
+    /// Like [`change_membership`](Self::change_membership), but a follower forwards it whatever
+    /// `forward_writes` is.
     pub(crate) async fn change_for_host(
         &self,
         change: MembershipChange<C>,

@@ -12,10 +12,11 @@ use crate::driver::{Current, Leadership};
 use crate::monitoring::leadership::LeadershipEvent;
 use crate::sync::{Latest, Watch};
 
-/// This node's leadership events, from [`Raft::leadership`](crate::Raft::leadership). Does not keep the node alive.
+/// This node's leadership events, from [`Raft::leadership`](crate::Raft::leadership). Does not keep the node
+/// alive.
 ///
-/// Every reported `Started` is followed by a `Stopped` before the next `Started`. A leadership that starts and ends
-/// between polls is skipped, and counted in [`missed`](Self::missed).
+/// Every reported `Started` is followed by a `Stopped` before the next `Started`. A leadership that starts
+/// and ends between polls is skipped, and counted in [`missed`](Self::missed).
 ///
 /// ```no_run
 /// # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>) {
@@ -46,8 +47,8 @@ impl LeadershipWatch {
         Self { watch: Watch::new(source), reported: None, starts: starts - u64::from(current.is_some()) }
     }
 
-    /// Returns the next event, or `None` once the node has stopped and its last event was delivered. A new watch first
-    /// reports any current leadership. Cancel-safe.
+    /// Returns the next event, or `None` once the node has stopped and its last event was delivered. A new
+    /// watch first reports any current leadership. Cancel-safe.
     pub async fn next(&mut self) -> Option<LeadershipEvent> {
         poll_fn(|cx| self.poll_event(cx)).await
     }
@@ -188,8 +189,8 @@ mod tests {
         assert_eq!(waiting.join().unwrap(), Some(started(2)));
     }
 
-    /// However many events are skipped: each start is followed by its own stop, terms increase, the latest leadership
-    /// is reported, and the skipped ones are counted.
+    /// However many events are skipped: each start is followed by its own stop, terms increase, the latest
+    /// leadership is reported, and the skipped ones are counted.
     #[test]
     fn slow_watch_skips_and_counts_whole_leaderships() {
         // Each bit says whether the watch is polled once after that step.

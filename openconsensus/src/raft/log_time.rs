@@ -13,12 +13,13 @@ use super::admin::{UNASSIGNED_ID, unexpected};
 use super::{Freshness, Raft};
 
 impl<C: TypeConfig> Raft<C> {
-    /// Like [`read_with`](Self::read_with), but returns the current [log time](crate::guide::reads#log-time), with which to compare the
-    /// expiry times in the state.
+    /// Like [`read_with`](Self::read_with), but returns the current [log time](crate::guide::reads#log-time),
+    /// with which to compare the expiry times in the state.
     ///
-    /// For a linearizable read, that is the timestamp of a committed entry, so no later one and no command gets an earlier time. If the
-    /// last timestamp is older than 200 ms, the leader first commits an empty entry. If that takes longer than the maximum election
-    /// timeout, as while a required zone is lost, this returns the old timestamp. Other reads get this node's estimate, without a wait.
+    /// For a linearizable read, that is the timestamp of a committed entry, so no later one and no command
+    /// gets an earlier time. If the last timestamp is older than 200 ms, the leader first commits an empty
+    /// entry. If that takes longer than the maximum election timeout, as while a required zone is lost, this
+    /// returns the old timestamp. Other reads get this node's estimate, without a wait.
     ///
     /// # Errors
     ///
@@ -47,8 +48,9 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Moves [log time](crate::guide::reads#log-time) forward to this node's wall clock, if it lags. **Every lease and session ends that
-    /// much sooner.** Call it on the leader, for a cluster that was bootstrapped with slow clocks or has lost downtime.
+    /// Moves [log time](crate::guide::reads#log-time) forward to this node's wall clock, if it lags. **Every
+    /// lease and session ends that much sooner.** Call it on the leader, for a cluster that was bootstrapped
+    /// with slow clocks or has lost downtime.
     ///
     /// # Errors
     ///

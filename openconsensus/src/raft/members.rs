@@ -25,13 +25,15 @@ impl<C: TypeConfig> Raft<C> {
     /// A change of more than one voter uses joint consensus (Raft paper, section 6). With `expected`, it
     /// fails unless the effective membership has that log id, which protects against concurrent operators.
     ///
-    /// A change of members that already holds succeeds without a new entry, so it is safe to repeat. A repeated addition or
-    /// promotion succeeds only once the node has responded with the store that the membership records.
+    /// A change of members that already holds succeeds without a new entry, so it is safe to repeat. A
+    /// repeated addition or promotion succeeds only once the node has responded with the store that the
+    /// membership records.
     ///
     /// # Errors
     ///
-    /// Nothing changed, except possibly after [`ChangeMembershipError::Unknown`] and [`ChangeMembershipError::Fatal`].
-    /// If the leader is lost, the error usually comes within [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
+    /// Nothing changed, except possibly after [`ChangeMembershipError::Unknown`] and
+    /// [`ChangeMembershipError::Fatal`]. If the leader is lost, the error usually comes within
+    /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     #[doc(alias = "joint_consensus", alias = "conf_change")]
     pub async fn change_membership(
         &self,
@@ -61,10 +63,11 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Adds a non-voting member and returns the log id of the membership. Repeating the call with the same address only
-    /// waits, also if the node has been promoted.
+    /// Adds a non-voting member and returns the log id of the membership. Repeating the call with the same
+    /// address only waits, also if the node has been promoted.
     ///
-    /// The node must be running with empty stores. Its id may be [that of a removed member](crate::guide::membership#reusing-a-node-id).
+    /// The node must be running with empty stores. Its id may be [that of a removed
+    /// member](crate::guide::membership#reusing-a-node-id).
     ///
     /// With `wait`, it returns once the learner is
     /// [current](PeerStatus::is_current) and can be promoted. Only the
@@ -72,8 +75,8 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// As for [`change_membership`](Self::change_membership). [`ChangeMembershipError::StillCatchingUp`] means that the
-    /// learner was added, but the wait or this node's leadership ended first.
+    /// As for [`change_membership`](Self::change_membership). [`ChangeMembershipError::StillCatchingUp`]
+    /// means that the learner was added, but the wait or this node's leadership ended first.
     pub async fn add_learner(
         &self,
         id: C::NodeId,
@@ -103,9 +106,9 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// [`ChangeMembershipError::StillCatchingUp`] if `timeout` or this node's leadership ends first; it is safe to wait
-    /// again. [`ChangeMembershipError::NotLeader`] on a follower, and [`ChangeMembershipError::UnknownNode`] for a
-    /// non-member.
+    /// [`ChangeMembershipError::StillCatchingUp`] if `timeout` or this node's leadership ends first; it is
+    /// safe to wait again. [`ChangeMembershipError::NotLeader`] on a follower, and
+    /// [`ChangeMembershipError::UnknownNode`] for a non-member.
     pub async fn wait_for_learner(
         &self,
         id: C::NodeId,
@@ -114,8 +117,8 @@ impl<C: TypeConfig> Raft<C> {
         self.watch_learner(id, timeout, |_| {}).await
     }
 
-    /// Like [`wait_for_learner`](Self::wait_for_learner), and calls `progress` initially and whenever the learner's
-    /// progress changes.
+    /// Like [`wait_for_learner`](Self::wait_for_learner), and calls `progress` initially and whenever the
+    /// learner's progress changes.
     ///
     /// # Errors
     ///
@@ -169,17 +172,17 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(MembershipChange::Promote(ids), None).await
     }
 
-    /// Replaces the member `old`, which may be down: adds `new`, waits until it catches up, gives it the role of `old`
-    /// and removes `old`. Returns the log id of the final membership.
+    /// Replaces the member `old`, which may be down: adds `new`, waits until it catches up, gives it the role
+    /// of `old` and removes `old`. Returns the log id of the final membership.
     ///
-    /// `new` must be running with empty stores and an unused id, or be an existing learner that replaces a voter. The
-    /// replacement survives leader changes, and repeating the call only waits. If `new` fails first, call again with
-    /// another node.
+    /// `new` must be running with empty stores and an unused id, or be an existing learner that replaces a
+    /// voter. The replacement survives leader changes, and repeating the call only waits. If `new` fails
+    /// first, call again with another node.
     ///
     /// # Errors
     ///
-    /// [`ChangeMembershipError::StillCatchingUp`] after `timeout`; the replacement continues. Otherwise as for
-    /// [`change_membership`](Self::change_membership).
+    /// [`ChangeMembershipError::StillCatchingUp`] after `timeout`; the replacement continues. Otherwise as
+    /// for [`change_membership`](Self::change_membership).
     pub async fn replace(
         &self,
         old: C::NodeId,
@@ -219,8 +222,8 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Starts replacing `old` with `new`, unless that is already in progress or done. Returns the log id of the
-    /// membership that records it.
+    /// Starts replacing `old` with `new`, unless that is already in progress or done. Returns the log id of
+    /// the membership that records it.
     async fn start_replacement(
         &self,
         old: C::NodeId,
@@ -239,7 +242,8 @@ impl<C: TypeConfig> Raft<C> {
         self.change_membership(replacement(membership, leaving, new, node)?, Some(at.log_id)).await
     }
 
-    /// The metrics after a linearizable read. They include every committed membership change and none that was truncated.
+    /// The metrics after a linearizable read. They include every committed membership change and none that
+    /// was truncated.
     async fn metrics_after_read(&self) -> Result<Arc<RaftMetrics<C>>, ChangeMembershipError<C>> {
         match self.read_latest(false).await {
             // A new membership is published at once, before it is applied, so these metrics have it.
@@ -268,7 +272,8 @@ fn not_leader<C: TypeConfig>(metrics: &RaftMetrics<C>) -> ChangeMembershipError<
     ChangeMembershipError::NotLeader { leader: metrics.leader_hint() }
 }
 
-/// Returns the node that is already replacing `old`. If it fails before it has caught up, it is replaced in turn.
+/// Returns the node that is already replacing `old`. If it fails before it has caught up, it is replaced in
+/// turn.
 fn successor<C: TypeConfig>(
     at: &MembershipAt<C>,
     old: C::NodeId,

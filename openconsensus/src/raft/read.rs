@@ -15,31 +15,34 @@ use super::Raft;
 /// The consistency level of a read. See [`Raft::read_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Linearizable (ReadIndex): sees every write acknowledged before the call. Pending reads share one heartbeat
-    /// round.
+    /// Linearizable (ReadIndex): sees every write acknowledged before the call. Pending reads share one
+    /// heartbeat round.
     Latest,
-    /// A lease read (thesis 6.4.1): like `Latest`, but a leader with a lease skips the heartbeat round. Without a lease
-    /// it falls back to `Latest`.
+    /// A lease read (thesis 6.4.1): like `Latest`, but a leader with a lease skips the heartbeat round.
+    /// Without a lease it falls back to `Latest`.
     ///
     /// It may be stale if clock rates differ by more than
-    /// [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), or if a machine's suspension goes
-    /// undetected. Process pauses, elections, transfers, restarts and membership changes are safe. See
-    /// [`lease_ms`](crate::RaftMetrics::lease_ms) and [`reads_by_lease`](crate::monitoring::Counters::reads_by_lease).
+    /// [`lease_clock_drift_ppm_max`](crate::Config::lease_clock_drift_ppm_max), or if a machine's suspension
+    /// goes undetected. Process pauses, elections, transfers, restarts and membership changes are safe. See
+    /// [`lease_ms`](crate::RaftMetrics::lease_ms) and
+    /// [`reads_by_lease`](crate::monitoring::Counters::reads_by_lease).
     #[doc(alias = "LeaseRead")]
     LatestByLease,
-    /// Bounded staleness: sees every write acknowledged at least this long before the call. Contacts the leader only if
-    /// no such read on this node was confirmed within that time. Time spent suspended may not count.
+    /// Bounded staleness: sees every write acknowledged at least this long before the call. Contacts the
+    /// leader only if no such read on this node was confirmed within that time. Time spent suspended may not
+    /// count.
     Within(Duration),
-    /// Sees all entries up to this index, without contacting the leader. For read-your-writes, have the state machine
-    /// return each command's index from [`ApplyBatch::commands`](crate::ApplyBatch::commands).
+    /// Sees all entries up to this index, without contacting the leader. For read-your-writes, have the state
+    /// machine return each command's index from [`ApplyBatch::commands`](crate::ApplyBatch::commands).
     Entry(Index),
     /// A stale read of the local state. Never waits.
     Local,
 }
 
 impl<C: TypeConfig> Raft<C> {
-    /// Waits until the local state machine contains every write acknowledged before the call, so that reading it is
-    /// linearizable. Works on any node. Short for [`read_with`](Self::read_with) and [`Freshness::Latest`].
+    /// Waits until the local state machine contains every write acknowledged before the call, so that reading
+    /// it is linearizable. Works on any node. Short for [`read_with`](Self::read_with) and
+    /// [`Freshness::Latest`].
     ///
     /// # Errors
     ///
@@ -49,15 +52,15 @@ impl<C: TypeConfig> Raft<C> {
         self.read_with(Freshness::Latest).await
     }
 
-    /// Waits until the local state machine satisfies `freshness`, and returns a lower bound on its applied index. Then
-    /// read the state through your own handle. Works on any node.
+    /// Waits until the local state machine satisfies `freshness`, and returns a lower bound on its applied
+    /// index. Then read the state through your own handle. Works on any node.
     ///
     /// # Errors
     ///
     /// [`ReadError::NotConfirmed`] if no leader confirms the read within
-    /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), or [`ReadError::Behind`] if this node lags. Reads are
-    /// always safe to retry. A witness returns [`ReadError::Witness`], a node whose state differs [`ReadError::Diverged`],
-    /// and a removed node that would need a leader [`ReadError::Removed`].
+    /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms), or [`ReadError::Behind`] if this node lags. Reads
+    /// are always safe to retry. A witness returns [`ReadError::Witness`], a node whose state differs
+    /// [`ReadError::Diverged`], and a removed node that would need a leader [`ReadError::Removed`].
     pub async fn read_with(&self, freshness: Freshness) -> Result<Index, ReadError<C>> {
         if self.is_witness() {
             return Err(ReadError::Witness);
@@ -74,8 +77,8 @@ impl<C: TypeConfig> Raft<C> {
         self.check_state().map(|()| index)
     }
 
-    /// Like [`read`](Self::read), but also succeeds on a witness. Use it to check that a node has a leader and has caught up, never before
-    /// reading the state.
+    /// Like [`read`](Self::read), but also succeeds on a witness. Use it to check that a node has a leader
+    /// and has caught up, never before reading the state.
     ///
     /// # Errors
     ///
@@ -108,8 +111,8 @@ impl<C: TypeConfig> Raft<C> {
         index.await.unwrap_or_else(|_| Err(self.shared().reason().into()))
     }
 
-    /// Reuses a confirmed read that started within `age`. The state already contains every write acknowledged before
-    /// that read started, and never moves back.
+    /// Reuses a confirmed read that started within `age`. The state already contains every write acknowledged
+    /// before that read started, and never moves back.
     async fn read_within(&self, age: Duration) -> Result<Index, ReadError<C>> {
         let now = self.shared().clock.now();
         let confirmed = *lock(&self.shared().confirmed);

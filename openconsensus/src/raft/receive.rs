@@ -14,12 +14,13 @@ use super::Raft;
 use super::admin::{UNASSIGNED_ID, unexpected};
 
 impl<C: TypeConfig> Raft<C> {
-    /// Delivers a peer's messages, in order. The network must have checked the sender's cluster and the target node.
+    /// Delivers a peer's messages, in order. The network must have checked the sender's cluster and the
+    /// target node.
     ///
     /// The messages are queued at once, but the call waits until at most
-    /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max) is unprocessed. For backpressure, read nothing more from
-    /// the peer until it returns. Beyond that limit, messages that would exceed it by half also wait to be
-    /// queued, and are lost if the call is dropped.
+    /// [`receive_bytes_max`](crate::Tuning::receive_bytes_max) is unprocessed. For backpressure, read nothing
+    /// more from the peer until it returns. Beyond that limit, messages that would exceed it by half also
+    /// wait to be queued, and are lost if the call is dropped.
     ///
     /// # Errors
     ///
@@ -36,12 +37,13 @@ impl<C: TypeConfig> Raft<C> {
         Ok(())
     }
 
-    /// Delivers a snapshot, or part of one. Returns the response once it is installed or rejected, or the leader starts
-    /// another part.
+    /// Delivers a snapshot, or part of one. Returns the response once it is installed or rejected, or the
+    /// leader starts another part.
     ///
     /// `data` must end with an error if the transfer is interrupted. The node then waits
-    /// [`snapshot_progress_timeout_ms`](crate::Tuning::snapshot_progress_timeout_ms) for the leader to resume. An
-    /// [`InvalidData`](std::io::ErrorKind::InvalidData) error means corruption, and restarts the transfer.
+    /// [`snapshot_progress_timeout_ms`](crate::Tuning::snapshot_progress_timeout_ms) for the leader to
+    /// resume. An [`InvalidData`](std::io::ErrorKind::InvalidData) error means corruption, and restarts the
+    /// transfer.
     ///
     /// # Errors
     ///
@@ -69,8 +71,8 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Reports that `peer` is unreachable, so that the leader only probes it until it responds. Does nothing on a
-    /// stopped node.
+    /// Reports that `peer` is unreachable, so that the leader only probes it until it responds. Does nothing
+    /// on a stopped node.
     pub fn report_unreachable(&self, peer: C::NodeId) {
         let _ = self.push(Event::input(Input::Unreachable { peer }));
     }

@@ -17,11 +17,13 @@ use crate::types::{MembershipChange, Schema, TypeConfig};
 use super::Raft;
 
 impl<C: TypeConfig> Raft<C> {
-    /// The newest [schema](TypeConfig::SCHEMA) version that this node may write now: the one that all members support, learners
-    /// included, or the one [in use](Self::schema_version_in_use) if that is higher. Works on any node.
+    /// The newest [schema](TypeConfig::SCHEMA) version that this node may write now: the one that all members
+    /// support, learners included, or the one [in use](Self::schema_version_in_use) if that is higher. Works
+    /// on any node.
     ///
-    /// An unreachable member holds a new version back. The result can fall again, when a node is rolled back, until a command of that
-    /// version is applied. Call it before a write, never in `apply`: nodes may see different values.
+    /// An unreachable member holds a new version back. The result can fall again, when a node is rolled back,
+    /// until a command of that version is applied. Call it before a write, never in `apply`: nodes may see
+    /// different values.
     ///
     /// # Errors
     ///
@@ -37,8 +39,9 @@ impl<C: TypeConfig> Raft<C> {
         Ok(common.unwrap_or(0).clamp(floor, C::SCHEMA.newest()))
     }
 
-    /// The highest [version](TypeConfig::command_version) among the commands that this node has applied, or 1. The node cannot be rolled
-    /// back to a build that lacks it. It survives restarts if the state machine stores [sessions](crate::Sessions).
+    /// The highest [version](TypeConfig::command_version) among the commands that this node has applied,
+    /// or 1. The node cannot be rolled back to a build that lacks it. It survives restarts if the state
+    /// machine stores [sessions](crate::Sessions).
     pub fn schema_version_in_use(&self) -> u32 {
         self.shared().admission.version_in_use()
     }

@@ -20,8 +20,8 @@ const BUSY_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A client session with exactly-once writes.
 ///
-/// It retries a write under the same sequence number until the outcome is known. When it [expires](crate::Sessions), it
-/// starts a new session automatically.
+/// It retries a write under the same sequence number until the outcome is known. When it
+/// [expires](crate::Sessions), it starts a new session automatically.
 #[derive(Debug)]
 #[doc(alias = "exactly_once", alias = "deduplication")]
 pub struct Session<C: TypeConfig> {
@@ -39,9 +39,10 @@ struct Current {
 impl<C: TypeConfig> Raft<C> {
     /// Creates a session for a local client. It costs nothing until its first write.
     ///
-    /// A session supports concurrent writes, so a server may share one among its callers. It may also create one for each request,
-    /// which continues the session of a handle that wrote within the last second and was dropped. A write that the
-    /// earlier handle abandoned is still applied at most once. Remote clients that fail over between nodes use [`write_in_session`](Self::write_in_session).
+    /// A session supports concurrent writes, so a server may share one among its callers. It may also create
+    /// one for each request, which continues the session of a handle that wrote within the last second and
+    /// was dropped. A write that the earlier handle abandoned is still applied at most once. Remote clients
+    /// that fail over between nodes use [`write_in_session`](Self::write_in_session).
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) {
@@ -65,8 +66,8 @@ impl<C: TypeConfig> Raft<C> {
         Arc::new(SessionNumbers::new(self.new_session()))
     }
 
-    /// Creates a session id for a remote client, which numbers its writes with [`SessionNumbers`]. Call it on an
-    /// up-to-date node: an id from a lagging one may already count as expired.
+    /// Creates a session id for a remote client, which numbers its writes with [`SessionNumbers`]. Call it on
+    /// an up-to-date node: an id from a lagging one may already count as expired.
     pub fn new_session(&self) -> SessionId {
         let shared = self.shared();
         let after =
@@ -74,9 +75,10 @@ impl<C: TypeConfig> Raft<C> {
         SessionId { after, random: shared.clock.random_bits() as u64 }
     }
 
-    /// Like [`write`](Self::write), but deduplicated by its sequence number. After an unknown outcome or a lost
-    /// response, retry the same command and number on any node. Increase the client's timeout with each attempt, or a
-    /// slow write may never get its response. For several commands, see [`write_many`](Self::write_many).
+    /// Like [`write`](Self::write), but deduplicated by its sequence number. After an unknown outcome or a
+    /// lost response, retry the same command and number on any node. Increase the client's timeout with each
+    /// attempt, or a slow write may never get its response. For several commands, see
+    /// [`write_many`](Self::write_many).
     ///
     /// # Errors
     ///
@@ -98,16 +100,17 @@ impl<C: TypeConfig> Session<C> {
     /// Replicates a command exactly once and returns its response. Each attempt clones the command.
     ///
     /// It retries until the outcome is known, even while there is no leader, so give it a timeout. After the
-    /// [stall timeout](crate::Tuning::write_stall_timeout_ms), the node logs a warning with the cause. If you drop the future, the
-    /// command is applied at most once.
+    /// [stall timeout](crate::Tuning::write_stall_timeout_ms), the node logs a warning with the cause. If you
+    /// drop the future, the command is applied at most once.
     ///
     /// # Errors
     ///
-    /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::WrongNode`] on a
-    /// witness, on a removed or diverged node, and after the stall timeout on one that has lost its data. [`WriteError::Unknown`] means that
-    /// an attempt may have committed and no retry can tell: this node has stopped or is no longer a member, the session expired, or its
-    /// stored response is discarded or unreadable. With [`forward_writes`](crate::Config::forward_writes) off,
-    /// another node taking over also causes `Unknown` or `NotLeader`.
+    /// As for [`write`](Raft::write), except `Busy`, `Transferring` and `Dropped`. [`WriteError::WrongNode`]
+    /// on a witness, on a removed or diverged node, and after the stall timeout on one that has lost its
+    /// data. [`WriteError::Unknown`] means that an attempt may have committed and no retry can tell: this
+    /// node has stopped or is no longer a member, the session expired, or its stored response is discarded or
+    /// unreadable. With [`forward_writes`](crate::Config::forward_writes) off, another node taking over also
+    /// causes `Unknown` or `NotLeader`.
     pub async fn write(&self, command: &C::Command) -> Result<C::Response, WriteError<C>>
     where
         C::Command: Clone,
@@ -166,7 +169,8 @@ impl<C: TypeConfig> Session<C> {
                 WriteError::Dropped | WriteError::NotLeader { leader: None } | WriteError::Transferring => {}
                 WriteError::Busy { .. } => {
                     busy_pause = (2 * busy_pause).min(BUSY_PAUSE_MAX).max(pause);
-                    // Without jitter, retries wake in step with new calls, and the oldest take every free place.
+                    // Without jitter, retries wake in step with new calls, and the oldest take every free
+                    // place.
                     let random = f64::from(shared.clock.random_bits() as u32) / f64::from(u32::MAX);
                     pause = busy_pause.mul_f64(1.0 - random / 2.0);
                 }

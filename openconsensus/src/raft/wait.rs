@@ -18,7 +18,8 @@ use super::MetricsWatch;
 ///
 /// # Errors
 ///
-/// All methods return [`WaitError::TimedOut`] with the latest metrics, or [`WaitError::Fatal`] if the node stops first.
+/// All methods return [`WaitError::TimedOut`] with the latest metrics, or [`WaitError::Fatal`] if the node
+/// stops first.
 pub struct Wait<C: TypeConfig> {
     watch: MetricsWatch<C>,
     clock: Arc<dyn Clock>,
@@ -99,8 +100,8 @@ impl<C: TypeConfig> Wait<C> {
             .map(drop)
     }
 
-    /// Waits until the effective membership satisfies a condition, which the error names. It may be uncommitted, so see
-    /// [`removed`](Self::removed) before you delete a node.
+    /// Waits until the effective membership satisfies a condition, which the error names. It may be
+    /// uncommitted, so see [`removed`](Self::removed) before you delete a node.
     pub async fn membership(
         &self,
         condition: &str,

@@ -14,7 +14,8 @@ use crate::sync::clock::Clock;
 use crate::sync::{Interest, Latest, Watch, lock};
 use crate::types::TypeConfig;
 
-/// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node alive.
+/// Watches a node's metrics. Cheap to clone; a clone inherits which metrics were seen. Does not keep the node
+/// alive.
 pub struct MetricsWatch<C: TypeConfig> {
     watch: Watch<Published<C>>,
     host_histograms: Option<Arc<Latest<Histograms>>>,
@@ -52,8 +53,8 @@ impl<C: TypeConfig> MetricsWatch<C> {
         self.complete(&self.watch.latest())
     }
 
-    /// The health of this node and, on a leader, of its peers. It is published with the metrics, so [`changed`](Self::changed) waits
-    /// for both.
+    /// The health of this node and, on a leader, of its peers. It is published with the metrics, so
+    /// [`changed`](Self::changed) waits for both.
     pub fn health(&self) -> Health<C> {
         self.watch.latest().health.clone()
     }
@@ -66,25 +67,30 @@ impl<C: TypeConfig> MetricsWatch<C> {
     }
 
     /// Whether this node was among the [diverged](crate::Comparison::diverged) ones when it was last
-    /// [compared](crate::Raft::compare_replicas). `None` if no comparison has shown that either way since the node started, or since
-    /// [`clear_divergence`](crate::Raft::clear_divergence). `Some(true)` survives a restart.
+    /// [compared](crate::Raft::compare_replicas). `None` if no comparison has shown that either way since the
+    /// node started, or since [`clear_divergence`](crate::Raft::clear_divergence). `Some(true)` survives a
+    /// restart.
     pub fn has_diverged(&self) -> Option<bool> {
         *lock(&self.has_diverged)
     }
 
-    /// This node's wall clock minus the current [log time](crate::guide::reads#clock-skew), in milliseconds: positive if the clock is ahead.
-    /// It is measured in this call or, with the feature `single-threaded`, when the metrics were published.
+    /// This node's wall clock minus the current [log time](crate::guide::reads#clock-skew), in milliseconds:
+    /// positive if the clock is ahead. It is measured in this call or, with the feature `single-threaded`,
+    /// when the metrics were published.
     ///
-    /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or its leader has told it the time.
+    /// `None` on a stopped node, and on one that has restarted or caught up, until it leads or its leader has
+    /// told it the time.
     pub fn clock_skew_ms(&self) -> Option<i64> {
         self.watch.latest().clock_skew_ms(self.clock.get())
     }
 
-    /// Waits for metrics that this method has not yet returned, and returns the latest. The first call returns at once.
+    /// Waits for metrics that this method has not yet returned, and returns the latest. The first call
+    /// returns at once.
     ///
     /// Changes of role, term and leader are published at once, others at most every
-    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). On a host where this call or [`export`](crate::guide::names) follows hundreds of busy groups, the
-    /// interval grows, by up to 80 ms; [`Raft::wait`](crate::Raft::wait) is not delayed. A stopped node publishes final metrics with
+    /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms). On a host where this call or
+    /// [`export`](crate::guide::names) follows hundreds of busy groups, the interval grows, by up to 80 ms;
+    /// [`Raft::wait`](crate::Raft::wait) is not delayed. A stopped node publishes final metrics with
     /// [`fatal`](crate::RaftMetrics::fatal) set; after those, this never resolves.
     pub async fn changed(&mut self) -> Arc<RaftMetrics<C>> {
         let published = poll_fn(|cx| self.watch.poll_changed(cx)).await;

@@ -19,15 +19,16 @@ impl<C: TypeConfig> Raft<C> {
     /// This is one attempt, whose errors the caller handles. Prefer
     /// [`Session::write`](crate::Session::write), which retries and applies the command exactly once.
     ///
-    /// A follower forwards it to the leader unless [`forward_writes`](crate::Config::forward_writes) is off, and
-    /// returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
+    /// A follower forwards it to the leader unless [`forward_writes`](crate::Config::forward_writes) is off,
+    /// and returns [`Unknown`](crate::WriteError::Unknown) if that exceeds
     /// [`read_timeout_ms`](crate::Tuning::read_timeout_ms).
     ///
     /// A node keeps as many writes in flight as it completes in its fixed latency plus a second, and at most
-    /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes. Further writes queue, as all do during a leadership
-    /// transfer. Dropping the future cancels a write only while it is queued.
+    /// [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) bytes. Further writes queue, as all do
+    /// during a leadership transfer. Dropping the future cancels a write only while it is queued.
     ///
-    /// Once many callers give up on an overloaded node, it keeps its queue short, and rejects the excess with [`WriteError::Busy`].
+    /// Once many callers give up on an overloaded node, it keeps its queue short, and rejects the excess with
+    /// [`WriteError::Busy`].
     ///
     /// # Errors
     ///
@@ -40,14 +41,16 @@ impl<C: TypeConfig> Raft<C> {
         poll_fn(|cx| handle.poll(cx)).await
     }
 
-    /// Like [`write`](Self::write), but returns the command's log id as soon as this node knows it to be committed.
+    /// Like [`write`](Self::write), but returns the command's log id as soon as this node knows it to be
+    /// committed.
     ///
-    /// A quorum has then stored the command, and every later [`read`](Self::read) sees it. This node may not have
-    /// stored or applied it yet, and its response is discarded. Until it is applied, the command counts as in flight,
-    /// so a slow state machine still holds back further writes.
+    /// A quorum has then stored the command, and every later [`read`](Self::read) sees it. This node may not
+    /// have stored or applied it yet, and its response is discarded. Until it is applied, the command counts
+    /// as in flight, so a slow state machine still holds back further writes.
     ///
-    /// A leader does not wait for its own disk. A follower learns of the commit after its own fsync, or from the next append or heartbeat if
-    /// that comes first. The call has no session, so a retry after `Unknown` needs an [idempotency key](crate::guide::writes#idempotency-keys).
+    /// A leader does not wait for its own disk. A follower learns of the commit after its own fsync, or from
+    /// the next append or heartbeat if that comes first. The call has no session, so a retry after `Unknown`
+    /// needs an [idempotency key](crate::guide::writes#idempotency-keys).
     ///
     /// # Errors
     ///
@@ -74,9 +77,10 @@ impl<C: TypeConfig> Raft<C> {
     ///
     /// # Errors
     ///
-    /// As for [`write`](Self::write). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once, with nothing
-    /// appended. Only at the start of a burst may the call wait, for up to half a second, in case the queue drains.
-    /// Like any write, it takes part in [group commit](crate::guide::writes#group-commit).
+    /// As for [`write`](Self::write). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once,
+    /// with nothing appended. Only at the start of a burst may the call wait, for up to half a second, in
+    /// case the queue drains. Like any write, it takes part in [group
+    /// commit](crate::guide::writes#group-commit).
     pub async fn try_write(&self, mut command: C::Command) -> Result<C::Response, WriteError<C>> {
         let size = self.admit(&mut command)?;
         self.require_version(C::command_version(&command)).await?;
@@ -87,8 +91,8 @@ impl<C: TypeConfig> Raft<C> {
 
     /// Fails if this node is overloaded, so that a further write would wait long in its queue.
     ///
-    /// A server can call it before it decodes a request. Unlike [`try_write`](Self::try_write), it does not fail merely because a
-    /// leadership transfer is in progress.
+    /// A server can call it before it decodes a request. Unlike [`try_write`](Self::try_write), it does not
+    /// fail merely because a leadership transfer is in progress.
     ///
     /// # Errors
     ///
@@ -100,7 +104,8 @@ impl<C: TypeConfig> Raft<C> {
     /// Like [`write`](Self::write), but only if the precondition holds when the leader appends the command.
     ///
     /// [`Condition::Term`] fences a deposed leader, and concurrent writes with the same term share a batch.
-    /// [`Condition::NothingAfter`] gives optimistic concurrency over the whole log; for a condition on one key, compare in the state machine.
+    /// [`Condition::NothingAfter`] gives optimistic concurrency over the whole log; for a condition on one
+    /// key, compare in the state machine.
     ///
     /// ```no_run
     /// # async fn example(raft: openconsensus::Raft<impl openconsensus::TypeConfig<Command = String>>) -> Result<(), Box<dyn std::error::Error>> {
@@ -141,19 +146,20 @@ impl<C: TypeConfig> Raft<C> {
         poll_fn(|cx| handle.poll(cx)).await
     }
 
-    /// Replicates commands in order and returns their responses. This is not atomic, and other writes may interleave.
+    /// Replicates commands in order and returns their responses. This is not atomic, and other writes may
+    /// interleave.
     ///
-    /// A large call is written in sequential parts of [`append_bytes_max`](crate::Tuning::append_bytes_max), so that it
-    /// does not starve other writers. Commands with a precondition are appended together.
+    /// A large call is written in sequential parts of [`append_bytes_max`](crate::Tuning::append_bytes_max),
+    /// so that it does not starve other writers. Commands with a precondition are appended together.
     ///
-    /// Pass a `Vec`, or [`Commands`] numbered by sessions, which are safe to retry as a whole. A session may have
-    /// [`OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes open.
+    /// Pass a `Vec`, or [`Commands`] numbered by sessions, which are safe to retry as a whole. A session may
+    /// have [`OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes open.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Unknown`] means that some commands may have been applied. It names the first undecided entry or,
-    /// if a later part of a large call was rejected, the call's first entry. Any other error means that no command was
-    /// applied. One oversized or unencodable command rejects them all.
+    /// [`WriteError::Unknown`] means that some commands may have been applied. It names the first undecided
+    /// entry or, if a later part of a large call was rejected, the call's first entry. Any other error means
+    /// that no command was applied. One oversized or unencodable command rejects them all.
     pub async fn write_many(
         &self,
         commands: impl Into<Commands<C>>,
@@ -185,13 +191,14 @@ impl<C: TypeConfig> Raft<C> {
         Ok(responses)
     }
 
-    /// Like [`write_many`](Self::write_many), but admits all commands at once or none. Several commands that together
-    /// exceed [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) get [`WriteError::BatchTooLarge`].
+    /// Like [`write_many`](Self::write_many), but admits all commands at once or none. Several commands that
+    /// together exceed [`uncommitted_bytes_max`](crate::Config::uncommitted_bytes_max) get
+    /// [`WriteError::BatchTooLarge`].
     ///
     /// # Errors
     ///
-    /// As for [`write_many`](Self::write_many). [`WriteError::Busy`] and [`WriteError::Transferring`] come at once,
-    /// with nothing appended.
+    /// As for [`write_many`](Self::write_many). [`WriteError::Busy`] and [`WriteError::Transferring`] come at
+    /// once, with nothing appended.
     pub async fn try_write_many(
         &self,
         commands: impl Into<Commands<C>>,
@@ -202,7 +209,8 @@ impl<C: TypeConfig> Raft<C> {
             return Ok(Vec::new());
         }
         let limit = self.shared().config().uncommitted_bytes_max;
-        // A single oversized command is admitted when nothing else is in flight. The caller can split a larger batch.
+        // A single oversized command is admitted when nothing else is in flight. The caller can split a
+        // larger batch.
         if limit < bytes && 1 < commands.len() {
             return Err(WriteError::BatchTooLarge { bytes, limit });
         }
@@ -255,8 +263,8 @@ impl<C: TypeConfig> Raft<C> {
         self.shared().writes.push_many(commands, bytes, mode).map_err(|error| self.enqueue_error(&error))
     }
 
-    /// A retry may fail its precondition because of its own first attempt. Returns that attempt's responses, or `None`
-    /// if the log up to `last` has none of the writes.
+    /// A retry may fail its precondition because of its own first attempt. Returns that attempt's responses,
+    /// or `None` if the log up to `last` has none of the writes.
     async fn recall(
         &self,
         last: Index,
@@ -277,7 +285,8 @@ impl<C: TypeConfig> Raft<C> {
         }
     }
 
-    /// Takes as many commands as fit into one part, but at least one. Also returns the sum of their [`write_bytes`].
+    /// Takes as many commands as fit into one part, but at least one. Also returns the sum of their
+    /// [`write_bytes`].
     fn next_part(
         &self,
         commands: &mut Peekable<impl Iterator<Item = (u64, (C::Command, Option<SessionWrite>))>>,
@@ -294,7 +303,8 @@ impl<C: TypeConfig> Raft<C> {
         (part, bytes)
     }
 
-    /// The most bytes that one caller has queued or in flight, which bounds how long other callers wait for it.
+    /// The most bytes that one caller has queued or in flight, which bounds how long other callers wait for
+    /// it.
     pub(super) fn part_bytes_max(&self) -> u64 {
         let config = self.shared().config();
         config.tuning.append_bytes_max.min(config.uncommitted_bytes_max)

@@ -19,13 +19,15 @@ const COMMANDS_PER_POLL_MAX: usize = 1024;
 impl<C: TypeConfig> Raft<C> {
     /// Pipelines commands and yields their outcomes in order.
     ///
-    /// Each is a separate [`write`](Self::write): other writes may interleave, and a failure does not stop later
-    /// commands. Those that succeed are applied in stream order.
+    /// Each is a separate [`write`](Self::write): other writes may interleave, and a failure does not stop
+    /// later commands. Those that succeed are applied in stream order.
     ///
-    /// The stream is lazy. It reads [`append_bytes_max`](crate::Tuning::append_bytes_max) ahead of the outcomes that
-    /// you have consumed, so the input may be larger than memory. A stream that is not polled blocks no other writer.
+    /// The stream is lazy. It reads [`append_bytes_max`](crate::Tuning::append_bytes_max) ahead of the
+    /// outcomes that you have consumed, so the input may be larger than memory. A stream that is not polled
+    /// blocks no other writer.
     ///
-    /// The stream keeps the node alive. Dropping it cancels queued commands; those in flight may still commit.
+    /// The stream keeps the node alive. Dropping it cancels queued commands; those in flight may still
+    /// commit.
     ///
     /// ```no_run
     /// # async fn example<C: openconsensus::TypeConfig>(raft: openconsensus::Raft<C>, commands: Vec<C::Command>) {

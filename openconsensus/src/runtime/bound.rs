@@ -1,4 +1,5 @@
-//! Keeps a node's tasks and timers on the runtime that started it, from whichever thread its handles are called.
+//! Keeps a node's tasks and timers on the runtime that started it, from whichever thread its handles are
+//! called.
 
 use std::future::Future;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -11,7 +12,8 @@ use futures::future::select;
 use super::context::{self, Context};
 use super::{AsyncRuntime, BoxFuture, MaybeSend};
 
-/// The runtime context in which a node has started. Clones share it. The default has none, and leaves each call in its caller's.
+/// The runtime context in which a node has started. Clones share it. The default has none, and leaves each
+/// call in its caller's.
 #[derive(Clone, Default)]
 pub(crate) struct Binding(Arc<RwLock<Option<Context>>>);
 
@@ -45,8 +47,8 @@ pub(crate) struct Bound<R> {
 }
 
 impl<R: AsyncRuntime> Bound<R> {
-    /// Sleeps in a task, which ends when the receiver is dropped. If the caller polled the timer itself, it would panic
-    /// once the runtime has shut down. This way, it only wakes early.
+    /// Sleeps in a task, which ends when the receiver is dropped. If the caller polled the timer itself, it
+    /// would panic once the runtime has shut down. This way, it only wakes early.
     #[cold]
     fn sleep_in_task(&self, deadline: Instant) -> oneshot::Receiver<()> {
         let (runtime, (mut sleeping, woken)) = (self.runtime.clone(), oneshot::channel());

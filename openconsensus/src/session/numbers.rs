@@ -65,7 +65,8 @@ impl SessionNumbers {
     }
 
     /// Whether the session has capacity for more writes; if not, start another. False once half of
-    /// [`Sessions::OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes have started since the oldest open one.
+    /// [`Sessions::OPEN_WRITES_MAX`](crate::Sessions::OPEN_WRITES_MAX) writes have started since the oldest
+    /// open one.
     pub fn has_room(&self) -> bool {
         self.lock().has_room()
     }
@@ -75,7 +76,8 @@ impl SessionNumbers {
         NumberedWrite { numbers: self, number: self.lock().begin() }
     }
 
-    /// Begins the next write if the session [has room](Self::has_room). Also returns its name for the first attempt.
+    /// Begins the next write if the session [has room](Self::has_room). Also returns its name for the first
+    /// attempt.
     #[inline]
     pub(crate) fn try_begin(&self) -> Option<(NumberedWrite<'_>, SessionWrite)> {
         let mut state = self.lock();
@@ -92,7 +94,8 @@ impl SessionNumbers {
 }
 
 impl NumberedWrite<'_> {
-    /// The id to send with the command. Call it for each attempt, so that the cluster can discard old responses sooner.
+    /// The id to send with the command. Call it for each attempt, so that the cluster can discard old
+    /// responses sooner.
     pub fn name(&self) -> SessionWrite {
         let oldest_open = self.numbers.lock().open.front().copied().unwrap_or(self.number);
         SessionWrite { session: self.numbers.session, number: self.number, oldest_open }

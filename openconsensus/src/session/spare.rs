@@ -1,6 +1,7 @@
 //! The sessions of dropped handles, which new handles continue.
 //!
-//! A server that creates a handle for each request would otherwise fill the session table, and evict the sessions of other clients.
+//! A server that creates a handle for each request would otherwise fill the session table, and evict the
+//! sessions of other clients.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -9,7 +10,8 @@ use crate::sync::lock;
 
 use super::SessionNumbers;
 
-/// An older session may be about to expire. A write in it could then end as unknown, where a new session would retry.
+/// An older session may be about to expire. A write in it could then end as unknown, where a new session
+/// would retry.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 const COUNT_MAX: usize = 4096;

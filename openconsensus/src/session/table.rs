@@ -39,10 +39,11 @@ pub struct Sessions<C: TypeConfig> {
     slots: usize,
     /// [`ANSWERS_MAX`](Self::ANSWERS_MAX), which only tests lower.
     slots_max: usize,
-    /// An unknown session whose `SessionId::after` is below this index counts as expired, because it may have been
-    /// evicted.
+    /// An unknown session whose `SessionId::after` is below this index counts as expired, because it may have
+    /// been evicted.
     expired_below: Index,
-    /// The highest schema version among the applied commands. It is kept here because every store persists and snapshots these rows.
+    /// The highest schema version among the applied commands. It is kept here because every store persists
+    /// and snapshots these rows.
     schema_version: u32,
     /// `None` if there are none, and while the [`Decisions`] of a batch have them.
     large: Option<Box<LargeResponses>>,
@@ -151,8 +152,8 @@ impl<C: TypeConfig> Sessions<C> {
     /// A session expires after an idle hour of log time.
     pub const IDLE: Duration = Duration::from_hours(1);
 
-    /// The maximum stored responses; beyond it, the least recently used session is evicted. A session holds one per
-    /// open write, and at least one.
+    /// The maximum stored responses; beyond it, the least recently used session is evicted. A session holds
+    /// one per open write, and at least one.
     pub const ANSWERS_MAX: usize = 100_000;
 
     /// The maximum open writes per session. Further ones are rejected.
@@ -167,8 +168,9 @@ impl<C: TypeConfig> Sessions<C> {
         self.schema_version
     }
 
-    /// The response to `write`, or `None` if no applied batch has executed it. A driver checks this before it reports a failed
-    /// precondition, because the write's own first attempt makes the precondition of a retry fail.
+    /// The response to `write`, or `None` if no applied batch has executed it. A driver checks this before it
+    /// reports a failed precondition, because the write's own first attempt makes the precondition of a retry
+    /// fail.
     ///
     /// # Errors
     ///
@@ -187,8 +189,8 @@ impl<C: TypeConfig> Sessions<C> {
         }
     }
 
-    /// Decides which commands of `entries` to apply, and reserves a slot for the response to each admitted session
-    /// write.
+    /// Decides which commands of `entries` to apply, and reserves a slot for the response to each admitted
+    /// session write.
     pub(crate) fn decide(&mut self, entries: &Entries<C>, version: u32) -> Arc<Decisions<C>> {
         let Some(Sharing::Accepted(shared)) = &self.sharing else {
             return Arc::new(self.decide_here(entries, version, false));
@@ -245,8 +247,8 @@ impl<C: TypeConfig> Sessions<C> {
         }
     }
 
-    /// Whether to apply `write`. If so, reserves a slot for its response, which will be at `position` among the batch's
-    /// responses.
+    /// Whether to apply `write`. If so, reserves a slot for its response, which will be at `position` among
+    /// the batch's responses.
     #[inline]
     fn admits(&mut self, at: Stamp, write: &SessionWrite, position: usize, changes: &mut Changes) -> bool {
         while self.recency.earliest().is_some_and(|earliest| earliest + Self::IDLE <= at.time) {
@@ -255,7 +257,8 @@ impl<C: TypeConfig> Sessions<C> {
             }
         }
         let id = write.session;
-        // A valid `after` precedes the entry. Evicting a session with a higher one would expire sessions that start later.
+        // A valid `after` precedes the entry. Evicting a session with a higher one would expire sessions that
+        // start later.
         if write.number == 0 || at.log_id.index <= id.after {
             return false;
         }
@@ -275,7 +278,8 @@ impl<C: TypeConfig> Sessions<C> {
             return false;
         }
         let (write, before) = (SessionWrite { oldest_open, ..*write }, session.slots);
-        // The rows and the list of sessions rely on a last use that never decreases, even in a log that a program has built itself.
+        // The rows and the list of sessions rely on a last use that never decreases, even in a log that a
+        // program has built itself.
         let time = at.time.max(session.last_used);
         let on_removal = |block| changes.steps.push(Step::Remove((id, block)));
         let block = session.reserve(time, &write, position, on_removal);
@@ -292,7 +296,8 @@ impl<C: TypeConfig> Sessions<C> {
         true
     }
 
-    /// Restores [`ANSWERS_MAX`](Self::ANSWERS_MAX). It spares the `writer`, whose response has yet to be stored.
+    /// Restores [`ANSWERS_MAX`](Self::ANSWERS_MAX). It spares the `writer`, whose response has yet to be
+    /// stored.
     #[inline(never)]
     fn evict_others(&mut self, writer: SessionId, changes: &mut Changes) {
         let mut is_writer_taken = false;
@@ -316,7 +321,8 @@ impl<C: TypeConfig> Sessions<C> {
         changes.has_evictions = true;
     }
 
-    /// Records the `responses` to the applied commands, and returns the response for each command of `entries`.
+    /// Records the `responses` to the applied commands, and returns the response for each command of
+    /// `entries`.
     pub(crate) fn complete(
         &mut self,
         decisions: &Decisions<C>,

@@ -41,8 +41,8 @@ impl<C: TypeConfig> ApplyBatch<C> {
             .unwrap_or_else(|id| panic!("the command of entry {id} belongs to a session"))
     }
 
-    /// Like [`new`](Self::new), but deduplicates against `sessions`, which must be as of `before`. After applying the
-    /// batch, pass the responses to [`Sessions::outcomes`].
+    /// Like [`new`](Self::new), but deduplicates against `sessions`, which must be as of `before`. After
+    /// applying the batch, pass the responses to [`Sessions::outcomes`].
     ///
     /// # Panics
     ///
@@ -118,13 +118,14 @@ impl<C: TypeConfig> ApplyBatch<C> {
         (batch, in_session)
     }
 
-    /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate session
-    /// writes.
+    /// The commands to apply, in order, each with its log id and timestamp. Omits other entries and duplicate
+    /// session writes.
     ///
     /// Batch boundaries differ between nodes, so use each command's timestamp, never the batch's.
     ///
-    /// If `apply` fails or panics, the node's error [names the entry](crate::guide::state_machine#when-apply-fails) that this
-    /// iterator returned last. So apply each command before you take the next.
+    /// If `apply` fails or panics, the node's error [names the
+    /// entry](crate::guide::state_machine#when-apply-fails) that this iterator returned last. So apply each
+    /// command before you take the next.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (Stamp, &C::Command)> {
         let mut skipped = self.decisions.as_ref().map_or(&[][..], |decisions| &decisions.skipped);
         let mut entries = self.entries.iter();
@@ -153,19 +154,21 @@ impl<C: TypeConfig> ApplyBatch<C> {
 
     /// The applied state to store atomically with the batch's effects.
     ///
-    /// There is none for a single command, because the [session rows](Self::session_rows) describe only the end of the batch.
-    /// So neither a crash nor a snapshot may see part of one. Apply it in one transaction, with a savepoint for each command that
-    /// may roll back. A volatile state machine can instead take its view in the call of
-    /// [`build_snapshot`](crate::RaftStateMachine::build_snapshot), which never overlaps `apply`. If each command needs a transaction
-    /// of its own, set [`apply_entries_max`](crate::Tuning::apply_entries_max) to 1.
+    /// There is none for a single command, because the [session rows](Self::session_rows) describe only the
+    /// end of the batch. So neither a crash nor a snapshot may see part of one. Apply it in one transaction,
+    /// with a savepoint for each command that may roll back. A volatile state machine can instead take its
+    /// view in the call of [`build_snapshot`](crate::RaftStateMachine::build_snapshot), which never overlaps
+    /// `apply`. If each command needs a transaction of its own, set
+    /// [`apply_entries_max`](crate::Tuning::apply_entries_max) to 1.
     pub fn applied_state(&self) -> &AppliedState<C> {
         &self.applied_state
     }
 
-    /// The changes to the session table, given the `responses` to the commands. Store them in order, atomically with the
-    /// batch's effects. A removed key may be absent.
+    /// The changes to the session table, given the `responses` to the commands. Store them in order,
+    /// atomically with the batch's effects. A removed key may be absent.
     ///
-    /// Call it in every `apply`, also without commands, or the node stops: one row records the schema version in use.
+    /// Call it in every `apply`, also without commands, or the node stops: one row records the schema version
+    /// in use.
     ///
     /// # Errors
     ///
@@ -193,7 +196,8 @@ impl<C: TypeConfig> ApplyBatch<C> {
         self.are_rows_taken.get_or_insert_default().clone()
     }
 
-    /// Starts recording which command the state machine is applying, on any thread. A single entry needs no cursor.
+    /// Starts recording which command the state machine is applying, on any thread. A single entry needs no
+    /// cursor.
     pub(crate) fn track(&mut self) -> ApplyPosition {
         self.cursor = (1 < self.entries.len()).then(Cursor::default);
         ApplyPosition { entries: self.entries.range(), cursor: self.cursor.clone() }
@@ -219,8 +223,8 @@ impl<C: TypeConfig> ApplyBatch<C> {
 }
 
 impl<C: TypeConfig> SharedSessions<C> {
-    /// Stores the `responses` to `batch` in the table. Returns false if the state machine must store the batch's
-    /// [rows](ApplyBatch::session_rows) instead. A repeated call changes nothing.
+    /// Stores the `responses` to `batch` in the table. Returns false if the state machine must store the
+    /// batch's [rows](ApplyBatch::session_rows) instead. A repeated call changes nothing.
     pub fn record(&self, batch: &ApplyBatch<C>, responses: &[C::Response]) -> bool {
         let Some(decisions) = batch.shared_decisions() else { return false };
         self.complete(decisions, responses);
@@ -250,7 +254,8 @@ impl<C: TypeConfig> SharedSessions<C> {
 
 impl<C: TypeConfig> Sessions<C> {
     /// The response for each command entry of `batch`, in order, given the state machine's `responses` to
-    /// [`ApplyBatch::commands`]. `None` means that the entry was not applied and its session has no response for it.
+    /// [`ApplyBatch::commands`]. `None` means that the entry was not applied and its session has no response
+    /// for it.
     pub fn outcomes(
         &mut self,
         batch: &ApplyBatch<C>,

@@ -1,7 +1,8 @@
 //! Chooses the first term of a restored or recovered cluster.
 //!
-//! Neither a backup nor a survivor knows the terms that the old cluster reached later. A cluster holds far fewer than one election a
-//! second, so the Unix time in seconds is above all of them, even if the old cluster started from a restore too.
+//! Neither a backup nor a survivor knows the terms that the old cluster reached later. A cluster holds far
+//! fewer than one election a second, so the Unix time in seconds is above all of them, even if the old
+//! cluster started from a restore too.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,10 +10,12 @@ use crate::error::RepairError;
 use crate::message::rules::TERM_LEAP_MAX;
 use crate::types::{ClusterId, HardState, Membership, Term, TypeConfig};
 
-/// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time of the year 2097.
+/// An empty node rejects terms above `TERM_LEAP_MAX`. This leaves 268 million elections, and is the Unix time
+/// of the year 2097.
 const FIRST_TERM_MAX: Term = TERM_LEAP_MAX - (1 << 28);
 
-/// Options for [`restore_cluster_with`](crate::restore_cluster_with) and [`recover_cluster_with`](crate::recover_cluster_with).
+/// Options for [`restore_cluster_with`](crate::restore_cluster_with) and
+/// [`recover_cluster_with`](crate::recover_cluster_with).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RepairOptions {
@@ -22,15 +25,17 @@ pub struct RepairOptions {
 }
 
 impl RepairOptions {
-    /// Starts the new cluster in a term above `term`, whatever the clock shows. Pass the highest term that the old cluster may have
-    /// reached, to keep [fencing tokens](crate::guide::reads#fencing-tokens) growing without relying on clocks.
+    /// Starts the new cluster in a term above `term`, whatever the clock shows. Pass the highest term that
+    /// the old cluster may have reached, to keep [fencing tokens](crate::guide::reads#fencing-tokens) growing
+    /// without relying on clocks.
     #[must_use]
     pub fn after_term(mut self, term: Term) -> Self {
         self.after_term = term;
         self
     }
 
-    /// Creates a cluster that does not [fence](crate::guide::failures#fencing) the old one, nor yield to it: for a rehearsal or a clone.
+    /// Creates a cluster that does not [fence](crate::guide::failures#fencing) the old one, nor yield to it:
+    /// for a rehearsal or a clone.
     #[must_use]
     pub fn no_fence(mut self) -> Self {
         self.is_rehearsal = true;
@@ -44,7 +49,8 @@ impl RepairOptions {
         self
     }
 
-    /// The ancestors of the cluster `new`, from stores with the membership `old`. A runtime with a fixed seed repeats ids.
+    /// The ancestors of the cluster `new`, from stores with the membership `old`. A runtime with a fixed seed
+    /// repeats ids.
     pub(crate) fn ancestors<C: TypeConfig>(&self, new: ClusterId, old: &Membership<C>) -> Vec<ClusterId> {
         let all = old.ancestors().iter().copied().chain([old.cluster()]).chain(self.replaced);
         all.filter(|id| !id.is_none() && *id != new && !self.is_rehearsal).collect()
@@ -72,8 +78,8 @@ pub(crate) fn first_term(stored: Term, term_min: Term) -> Term {
     term_min.max(stored + 1)
 }
 
-/// The term and vote for a log that must have reached `term`. An interrupted repair may have saved a later term, and
-/// neither a term nor its vote may go back.
+/// The term and vote for a log that must have reached `term`. An interrupted repair may have saved a later
+/// term, and neither a term nor its vote may go back.
 pub(crate) fn raised_to<C: TypeConfig>(saved: HardState<C>, term: Term) -> HardState<C> {
     let (term, voted_for) = (term, None).max((saved.term, saved.voted_for));
     HardState { term, voted_for, ..HardState::default() }

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A gauge of the free bytes on a log's disk; see [`RaftLogStorage::free_space`](super::RaftLogStorage::free_space).
+/// A gauge of the free bytes on a log's disk; see
+/// [`RaftLogStorage::free_space`](super::RaftLogStorage::free_space).
 ///
-/// The store updates it from its own thread, so that the node never waits for the file system. Clones share the value.
+/// The store updates it from its own thread, so that the node never waits for the file system. Clones share
+/// the value.
 #[derive(Clone, Debug)]
 pub struct FreeSpace(Arc<AtomicU64>);
 

@@ -11,11 +11,13 @@ use crate::types::compare::StateDigest;
 use super::owner::Owner;
 use super::{AppliedState, ApplyBatch, RaftStateMachine, Snapshot};
 
-/// Wraps any state machine, and calls back after each [change](StateChange) is visible to its readers. Use it for watches, cache
-/// invalidation and wake-ups. An event that is sent from inside `apply` can arrive before the store has committed its batch.
+/// Wraps any state machine, and calls back after each [change](StateChange) is visible to its readers. Use it
+/// for watches, cache invalidation and wake-ups. An event that is sent from inside `apply` can arrive before
+/// the store has committed its batch.
 ///
-/// The callback runs on this node only, in log order. The node waits for it before it responds to the batch's writes or changes the state
-/// again. So it must not block: pass the work to a channel. A panic in it stops the node, as one in `apply` does.
+/// The callback runs on this node only, in log order. The node waits for it before it responds to the batch's
+/// writes or changes the state again. So it must not block: pass the work to a channel. A panic in it stops
+/// the node, as one in `apply` does.
 ///
 /// See [the guide](crate::guide::state_machine#watching-the-state).
 #[doc(alias("watch", "subscribe", "listener"))]
@@ -36,12 +38,14 @@ pub enum StateChange<'a, C: TypeConfig> {
         /// One for each command, in order.
         responses: &'a [C::Response],
     },
-    /// The node has started or installed a snapshot. Discard what you have derived from earlier changes, and read the state again.
+    /// The node has started or installed a snapshot. Discard what you have derived from earlier changes, and
+    /// read the state again.
     ///
     /// A starting node reports it twice if it restores its state from its own snapshot.
     #[non_exhaustive]
     Replaced {
-        /// The position of the state, which the next batch follows. After a restart, it may precede batches that were reported before.
+        /// The position of the state, which the next batch follows. After a restart, it may precede batches
+        /// that were reported before.
         applied: &'a AppliedState<C>,
     },
 }

@@ -1,14 +1,16 @@
-//! `Owner`: the cluster name and node id that a store or network was created with, and the checks that they agree at start.
+//! `Owner`: the cluster name and node id that a store or network was created with, and the checks that they
+//! agree at start.
 
 use std::fmt;
 
 use crate::error::StartError;
 use crate::types::{Membership, StoreId, TypeConfig};
 
-/// The cluster name and node id that a store or network was created with. A node or host compares them when it starts.
+/// The cluster name and node id that a store or network was created with. A node or host compares them when
+/// it starts.
 ///
-/// A node fails with [`StartError::WrongId`] if it has peers and its network has another id. Other differences
-/// log the warning `raft.owner_mismatch`.
+/// A node fails with [`StartError::WrongId`] if it has peers and its network has another id. Other
+/// differences log the warning `raft.owner_mismatch`.
 #[derive(Clone, Debug, Eq)]
 pub struct Owner {
     cluster: String,
@@ -22,8 +24,9 @@ impl Owner {
         Self { cluster: cluster.into(), node: node.to_string(), codec: None }
     }
 
-    /// Adds the [name](crate::EntryCodec::NAME) of the codec that peers must share: that of a state machine's snapshots, or of a network's
-    /// messages. A node or host whose two differ logs the warning `raft.codec_mismatch`. Equality ignores it.
+    /// Adds the [name](crate::EntryCodec::NAME) of the codec that peers must share: that of a state machine's
+    /// snapshots, or of a network's messages. A node or host whose two differ logs the warning
+    /// `raft.codec_mismatch`. Equality ignores it.
     #[must_use]
     pub fn with_codec(self, name: &'static str) -> Self {
         Self { codec: Some(name), ..self }
@@ -41,8 +44,8 @@ impl PartialEq for Owner {
     }
 }
 
-/// Rejects a network that presents itself under another id: peers would reject its messages, or attribute them to another node. A
-/// node without peers does not use its network.
+/// Rejects a network that presents itself under another id: peers would reject its messages, or attribute
+/// them to another node. A node without peers does not use its network.
 pub(crate) fn check_network<C: TypeConfig>(
     id: C::NodeId,
     network: Option<&Owner>,
@@ -89,7 +92,8 @@ pub(crate) fn check_host<C: TypeConfig>(
     }
 }
 
-/// Warns of named `parts` that differ from `id` or from each other. A cluster can work that way if all its nodes are set up alike.
+/// Warns of named `parts` that differ from `id` or from each other. A cluster can work that way if all its
+/// nodes are set up alike.
 pub(crate) fn warn_of_mismatches(id: impl fmt::Display, parts: &[(&str, Option<Owner>)]) {
     let id = id.to_string();
     let owners = || parts.iter().filter_map(|(part, owner)| Some((part, owner.as_ref()?)));
@@ -104,7 +108,8 @@ pub(crate) fn warn_of_mismatches(id: impl fmt::Display, parts: &[(&str, Option<O
              another cluster name"
         );
     }
-    // Networks with different codecs reject each other. So if the stores of two peers differ, one of them differs from its own network.
+    // Networks with different codecs reject each other. So if the stores of two peers differ, one of them
+    // differs from its own network.
     let codecs = || owners().filter_map(|(part, owner)| Some((part, owner.codec?)));
     if codecs().zip(codecs().skip(1)).any(|((_, one), (_, next))| one != next) {
         let codecs: Vec<_> = codecs().map(|(part, codec)| format!("{part}: {codec}")).collect();

@@ -1,4 +1,5 @@
-//! Tracks which command of a batch the state machine is applying, so that an error or a panic can name its entry.
+//! Tracks which command of a batch the state machine is applying, so that an error or a panic can name its
+//! entry.
 
 use std::fmt;
 use std::ops::Range;
@@ -7,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::types::{Index, Stamp};
 
-/// The index of the command that the state machine took last. It is 0 before the first command, and once the iterator has ended.
+/// The index of the command that the state machine took last. It is 0 before the first command, and once the
+/// iterator has ended.
 ///
 /// Relaxed ordering suffices: the driver reads it only after `apply` has ended.
 pub(super) type Cursor = Arc<AtomicU64>;

@@ -1,9 +1,10 @@
 //! The initial state of a group that splits off from another.
 //!
-//! It needs no election: all its nodes start in the term after that of the split entry, having voted for the same node.
+//! It needs no election: all its nodes start in the term after that of the split entry, having voted for the
+//! same node.
 //!
-//! That node must not lead the term twice, because a crash makes it forget what it sent. It therefore saves its vote
-//! before it leads: a node that has saved nothing since its log was initialized has never led.
+//! That node must not lead the term twice, because a crash makes it forget what it sent. It therefore saves
+//! its vote before it leads: a node that has saved nothing since its log was initialized has never led.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,21 +14,23 @@ use crate::storage::{AppliedState, ApplyBatch, LogState, RaftLogStorage};
 use crate::types::{HardState, LogId, Membership, MembershipAt, Stamp, TypeConfig};
 
 impl<C: TypeConfig> AppliedState<C> {
-    /// The initial applied state of a group that splits off while the command `at` is applied. `membership` is the
-    /// parent group's at that entry. All arguments must be the same on every node.
+    /// The initial applied state of a group that splits off while the command `at` is applied. `membership`
+    /// is the parent group's at that entry. All arguments must be the same on every node.
     ///
-    /// `nodes` maps each member to a new node on the same host, with the same role. The new log continues after `at`,
-    /// so log ids stored in the state stay valid. The counterpart of `leader`, a voter of the parent group, leads
-    /// without an election. Put the proposing node's id in the command for this.
+    /// `nodes` maps each member to a new node on the same host, with the same role. The new log continues
+    /// after `at`, so log ids stored in the state stay valid. The counterpart of `leader`, a voter of the
+    /// parent group, leads without an election. Put the proposing node's id in the command for this.
     ///
-    /// Each node creates only the counterpart of its own id. Follow [the whole recipe](crate::guide::groups#splitting-a-group).
+    /// Each node creates only the counterpart of its own id. Follow [the whole
+    /// recipe](crate::guide::groups#splitting-a-group).
     ///
     /// Before a new node is [opened](crate::Groups::open), its state machine must hold this state and
     /// [`begin_split_off`] must have initialized its log. One that stores sessions also needs
     /// [`ApplyBatch::split_off_rows`].
     ///
-    /// Returns `None`, and you must reject the command, if `nodes` does not list exactly the members, `leader` is not a
-    /// voter, the membership is changing, or a member is a witness, which applies no command and so cannot split.
+    /// Returns `None`, and you must reject the command, if `nodes` does not list exactly the members,
+    /// `leader` is not a voter, the membership is changing, or a member is a witness, which applies no
+    /// command and so cannot split.
     pub fn split_off(
         membership: &Membership<C>,
         at: Stamp,
@@ -39,8 +42,8 @@ impl<C: TypeConfig> AppliedState<C> {
         Some(Self { last_applied: at.log_id, time: at.time, membership })
     }
 
-    /// The initial hard state of split-off node `id`. Returns `None` unless this is the state at the split, and `log`
-    /// was [initialized](begin_split_off) with it and not written since.
+    /// The initial hard state of split-off node `id`. Returns `None` unless this is the state at the split,
+    /// and `log` was [initialized](begin_split_off) with it and not written since.
     pub(crate) fn first_hard_state(&self, id: C::NodeId, log: &LogState<C>) -> Option<HardState<C>> {
         let Self { last_applied: at, membership: MembershipAt { log_id, membership }, .. } = self;
         let (leader, store) = (membership.first_leader()?, membership.store(id)?);
@@ -57,11 +60,13 @@ impl<C: TypeConfig> AppliedState<C> {
 }
 
 impl<C: TypeConfig> ApplyBatch<C> {
-    /// The initial [session rows](Self::session_rows) of a group that [splits off](AppliedState::split_off) while the command `at`
-    /// of this batch is applied. Store them atomically with its applied state, and copy no row of the parent group.
+    /// The initial [session rows](Self::session_rows) of a group that [splits off](AppliedState::split_off)
+    /// while the command `at` of this batch is applied. Store them atomically with its applied state, and
+    /// copy no row of the parent group.
     ///
-    /// The new group inherits the schema version in use. Sessions from before the split have expired in it, so a write that the parent
-    /// group may have applied gets [`SessionOver`](crate::WriteError::SessionOver) instead of being applied twice.
+    /// The new group inherits the schema version in use. Sessions from before the split have expired in it,
+    /// so a write that the parent group may have applied gets [`SessionOver`](crate::WriteError::SessionOver)
+    /// instead of being applied twice.
     pub fn split_off_rows(&self, at: Stamp) -> Vec<SessionRow> {
         // Batch boundaries differ between nodes.
         let entries = self.entries().iter().take_while(|entry| entry.log_id.index <= at.log_id.index);
@@ -70,11 +75,11 @@ impl<C: TypeConfig> ApplyBatch<C> {
     }
 }
 
-/// Initializes the log of a [split-off](AppliedState::split_off) node. Call it before the node's first start, and again
-/// after a crash; it is idempotent.
+/// Initializes the log of a [split-off](AppliedState::split_off) node. Call it before the node's first start,
+/// and again after a crash; it is idempotent.
 ///
-/// Never call it for a node that was removed from this host, which would forget its votes. Record removals durably
-/// before deleting their logs.
+/// Never call it for a node that was removed from this host, which would forget its votes. Record removals
+/// durably before deleting their logs.
 ///
 /// # Errors
 ///

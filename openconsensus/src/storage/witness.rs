@@ -12,9 +12,11 @@ use crate::storage::{AppliedState, ApplyBatch, RaftStateMachine, Snapshot};
 use crate::types::TypeConfig;
 use crate::types::compare::StateDigest;
 
-/// Durable storage for the one record of a witness: the metadata of its latest snapshot. `openconsensus-wal` has `WitnessFiles`.
+/// Durable storage for the one record of a witness: the metadata of its latest snapshot. `openconsensus-wal`
+/// has `WitnessFiles`.
 ///
-/// Calls must take effect in the order in which they are made, even if their futures are dropped or polled in another order.
+/// Calls must take effect in the order in which they are made, even if their futures are dropped or polled in
+/// another order.
 pub trait WitnessStorage<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// The latest saved record, if any.
     fn load(&self) -> BoxFuture<'static, io::Result<Option<SnapshotMeta<C>>>>;
@@ -23,9 +25,11 @@ pub trait WitnessStorage<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     fn save(&self, meta: &SnapshotMeta<C>) -> BoxFuture<'static, io::Result<()>>;
 }
 
-/// Makes a node a witness: start it with this in place of the application's state machine, and with an empty log.
+/// Makes a node a witness: start it with this in place of the application's state machine, and with an empty
+/// log.
 ///
-/// A witness stores the log and votes, but applies no command and serves no client. See [the guide](crate::guide::zones#witnesses).
+/// A witness stores the log and votes, but applies no command and serves no client. See [the
+/// guide](crate::guide::zones#witnesses).
 #[doc(alias("arbiter", "tiebreaker"))]
 pub struct Witness<C: TypeConfig> {
     storage: Box<dyn WitnessStorage<C>>,

@@ -41,14 +41,15 @@ impl<R: AsyncRuntime> Clock for R {
     }
 }
 
-/// The time `timeout` from now. It saturates at thirty years, because a caller's `Duration::MAX` would overflow an `Instant`.
+/// The time `timeout` from now. It saturates at thirty years, because a caller's `Duration::MAX` would
+/// overflow an `Instant`.
 pub(crate) fn deadline_after(clock: &dyn Clock, timeout: Duration) -> Instant {
     const TIMEOUT_MAX: Duration = Duration::from_hours(30 * 365 * 24);
     clock.now() + timeout.min(TIMEOUT_MAX)
 }
 
-/// Resolves at `deadline` and never earlier. If the runtime's timer fires early, this yields to other tasks before it
-/// sleeps again.
+/// Resolves at `deadline` and never earlier. If the runtime's timer fires early, this yields to other tasks
+/// before it sleeps again.
 pub(crate) async fn reached(clock: &dyn Clock, deadline: Instant) {
     loop {
         clock.sleep_until(deadline).await;

@@ -62,7 +62,8 @@ impl RunQueue {
         self.state.load(Ordering::Acquire) == NOTIFIED
     }
 
-    /// Clears the notification and exchanges the signalled slots for the empty `slots`. The worker takes its other input afterwards.
+    /// Clears the notification and exchanges the signalled slots for the empty `slots`. The worker takes its
+    /// other input afterwards.
     pub(crate) fn take(&self, slots: &mut Vec<usize>) {
         self.state.swap(AWAKE, Ordering::AcqRel);
         std::mem::swap(&mut *lock(&self.slots), slots);
@@ -77,7 +78,8 @@ impl RunQueue {
 
 /// Schedules one slot. It is also the waker of that slot's store futures.
 ///
-/// A signal carries no data, so one that outlives its node at most causes a needless visit to the slot's next node.
+/// A signal carries no data, so one that outlives its node at most causes a needless visit to the slot's next
+/// node.
 pub(crate) struct Signal {
     queue: Arc<RunQueue>,
     slot: AtomicUsize,

@@ -7,15 +7,16 @@ use super::ids::{Index, Term};
 use super::session::{SessionCommand, SessionWrite};
 use super::type_config::TypeConfig;
 
-/// A precondition that the leader checks when it appends a command. See [`Raft::write_if`](crate::Raft::write_if).
+/// A precondition that the leader checks when it appends a command. See
+/// [`Raft::write_if`](crate::Raft::write_if).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[doc(alias = "Precondition")]
 pub enum Condition {
     /// The leader is in this term. This fences the work of a deposed leader.
     ///
-    /// A leader of an earlier term cannot know whether a session write is a retry that a later leader has applied, so it returns
-    /// `NotLeader` instead of `Outdated`.
+    /// A leader of an earlier term cannot know whether a session write is a retry that a later leader has
+    /// applied, so it returns `NotLeader` instead of `Outdated`.
     Term(Term),
     /// The log has no entry after this index, not even a new leader's no-op.
     NothingAfter(Index),
@@ -110,7 +111,8 @@ impl<C: TypeConfig> Commands<C> {
         self.has_new_version = in_use < self.version();
     }
 
-    /// Whether the leader's decision depends on what else is in the batch. It must then not be merged with other callers' commands.
+    /// Whether the leader's decision depends on what else is in the batch. It must then not be merged with
+    /// other callers' commands.
     pub(crate) fn is_alone(&self) -> bool {
         self.has_new_version
             || match self.condition {
@@ -121,7 +123,8 @@ impl<C: TypeConfig> Commands<C> {
             }
     }
 
-    /// Whether the batch may be merged with commands that have this precondition, and are not [alone](Self::is_alone).
+    /// Whether the batch may be merged with commands that have this precondition, and are not
+    /// [alone](Self::is_alone).
     #[inline]
     pub(crate) fn may_merge(&self, condition: Option<Condition>) -> bool {
         self.condition == condition && !self.is_alone()

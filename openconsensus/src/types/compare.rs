@@ -31,7 +31,8 @@ pub struct Comparison<C: TypeConfig> {
     pub index: Index,
     /// The digest of each member other than witnesses, or why there is none.
     pub digests: BTreeMap<C::NodeId, Result<StateDigest, NoDigest>>,
-    /// The digest that a majority of the full voters has, if any. Witnesses have no state, and learners often hold a copy of the leader's.
+    /// The digest that a majority of the full voters has, if any. Witnesses have no state, and learners often
+    /// hold a copy of the leader's.
     pub majority: Option<StateDigest>,
 }
 
@@ -58,8 +59,8 @@ impl<C: TypeConfig> Comparison<C> {
         self.digests.values().all(Result::is_ok) && self.diverged().is_empty()
     }
 
-    /// The nodes that differ from the [`majority`](Self::majority). If digests differ and none has a majority, no node is known to
-    /// be right, and these are all nodes that have reported one.
+    /// The nodes that differ from the [`majority`](Self::majority). If digests differ and none has a
+    /// majority, no node is known to be right, and these are all nodes that have reported one.
     pub fn diverged(&self) -> BTreeSet<C::NodeId> {
         let differs = |digest: &StateDigest| match &self.majority {
             Some(majority) => digest != majority,
@@ -112,14 +113,15 @@ pub enum NoDigest {
     /// It was still applying entries or computing its digest.
     #[error("it did not finish in time; retry with a longer timeout")]
     TimedOut,
-    /// In every attempt, it had passed the index when the request arrived, or skipped the index by installing a snapshot.
+    /// In every attempt, it had passed the index when the request arrived, or skipped the index by installing
+    /// a snapshot.
     #[error("it had already passed the entry; retry")]
     Missed,
     /// Its state machine does not implement [`state_digest`](crate::RaftStateMachine::state_digest).
     #[error("its state machine does not implement `state_digest`")]
     Unsupported,
-    /// Its digest differs from the leader's, but so does its newest [schema](TypeConfig::SCHEMA) version, and it may represent an
-    /// equal state differently.
+    /// Its digest differs from the leader's, but so does its newest [schema](TypeConfig::SCHEMA) version, and
+    /// it may represent an equal state differently.
     #[error("it has schema version {newest}, unlike the leader; compare again after the upgrade")]
     OtherSchema {
         /// The newest version that it supports.
@@ -128,7 +130,8 @@ pub enum NoDigest {
     /// Its state machine returned this error.
     #[error("it cannot compute its digest: {0}")]
     Failed(String),
-    /// Its digest differs from the leader's, but so do the fields of its state's types, or only one of the two digests decoded values.
+    /// Its digest differs from the leader's, but so do the fields of its state's types, or only one of the
+    /// two digests decoded values.
     #[error("its state has other types than the leader's; compare again after the upgrade")]
     OtherTypes,
 }

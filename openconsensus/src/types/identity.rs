@@ -8,13 +8,14 @@ use std::fmt;
 use super::ids::{GroupId, LogId};
 use super::log_time::LogTime;
 
-/// A random 128-bit cluster id, generated at bootstrap and stored in every membership. It keeps clusters with the same
-/// name and node ids apart.
+/// A random 128-bit cluster id, generated at bootstrap and stored in every membership. It keeps clusters with
+/// the same name and node ids apart.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId([u64; 2]);
 
 /// A random 128-bit store id, generated when a node starts with an empty log and kept in its
-/// [`HardState`](crate::HardState). It changes when the node is wiped or learns that it has lost acknowledged data.
+/// [`HardState`](crate::HardState). It changes when the node is wiped or learns that it has lost acknowledged
+/// data.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId([u64; 2]);
 
@@ -114,8 +115,8 @@ random_bits!(StoreId);
 random_bits!(DeploymentId);
 
 impl ClusterId {
-    /// A new id. It differs from a store id with the same `random` bits, which a runtime with a fixed seed gives,
-    /// because equal ids mark a split-off group.
+    /// A new id. It differs from a store id with the same `random` bits, which a runtime with a fixed seed
+    /// gives, because equal ids mark a split-off group.
     pub(crate) fn generate(random: u128) -> Self {
         Self::new(!random)
     }
@@ -128,7 +129,8 @@ impl DeploymentId {
     }
 }
 
-/// The bits of a store id that mark a witness, and their value. Bit 31 is 0, so that [`StoreId::next`] keeps the mark.
+/// The bits of a store id that mark a witness, and their value. Bit 31 is 0, so that [`StoreId::next`] keeps
+/// the mark.
 const WITNESS_MASK: u128 = 0xffff_ffff_ffff_ffff_8000_0000;
 const WITNESS_MARK: u128 = (u64::from_be_bytes(*b"witness1") as u128) << 32;
 
@@ -138,14 +140,15 @@ impl StoreId {
         Self::new(bits & !WITNESS_MASK | WITNESS_MARK)
     }
 
-    /// Whether this is the store of a witness. Every membership records its stores, so all nodes know the witnesses.
+    /// Whether this is the store of a witness. Every membership records its stores, so all nodes know the
+    /// witnesses.
     #[inline]
     pub const fn is_witness(self) -> bool {
         self.bits() & WITNESS_MASK == WITNESS_MARK
     }
 
-    /// Derives the store id of the group that entry `at` splits off this store. Every node derives the same id, and a
-    /// collision with a random id is negligibly likely.
+    /// Derives the store id of the group that entry `at` splits off this store. Every node derives the same
+    /// id, and a collision with a random id is negligibly likely.
     pub(crate) fn split_off(self, at: LogId) -> Self {
         let [high, low] = self.0;
         let high = mixed(high ^ mixed(at.index));
@@ -158,8 +161,8 @@ impl StoreId {
     }
 }
 
-/// The cluster, store and group that a message is for. A node id is not enough: other clusters use the same ids, and a
-/// wiped node keeps its id.
+/// The cluster, store and group that a message is for. A node id is not enough: other clusters use the same
+/// ids, and a wiped node keeps its id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Recipient {

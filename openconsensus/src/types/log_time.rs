@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use super::ids::LogId;
 
-/// The leader's timestamp on an entry, in milliseconds since the Unix epoch. It is the same on all nodes, so a state
-/// machine may use it.
+/// The leader's timestamp on an entry, in milliseconds since the Unix epoch. It is the same on all nodes, so
+/// a state machine may use it.
 ///
-/// It never decreases, and no step of the wall clocks moves it while the cluster runs. See [the guide](crate::guide::reads#log-time) for
-/// its accuracy.
+/// It never decreases, and no step of the wall clocks moves it while the cluster runs. See [the
+/// guide](crate::guide::reads#log-time) for its accuracy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[doc(alias = "Timestamp")]
@@ -19,7 +19,8 @@ impl LogTime {
     /// The Unix epoch.
     pub const ZERO: Self = Self(0);
 
-    /// Clocks that differ by no more count as equal. It covers the delay of a message, and the steps of routine synchronization.
+    /// Clocks that differ by no more count as equal. It covers the delay of a message, and the steps of
+    /// routine synchronization.
     pub(crate) const TOLERANCE: Duration = Duration::from_millis(200);
 
     /// Creates a timestamp from milliseconds since the Unix epoch.

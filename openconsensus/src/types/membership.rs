@@ -22,35 +22,39 @@ pub use zones::{ZoneLoss, check_zone_name};
 
 /// A cluster's voters and learners.
 ///
-/// During joint consensus it has incoming and outgoing voters, and every decision needs a majority of each (Raft paper,
-/// section 6; thesis 4.3).
+/// During joint consensus it has incoming and outgoing voters, and every decision needs a majority of each
+/// (Raft paper, section 6; thesis 4.3).
 ///
-/// It also holds the zones, and the ids of the cluster, its ancestors and the stores, which no constructor takes. Store and send it whole, in its
-/// [`ByteForm`](crate::ByteForm) or with serde.
+/// It also holds the zones, and the ids of the cluster, its ancestors and the stores, which no constructor
+/// takes. Store and send it whole, in its [`ByteForm`](crate::ByteForm) or with serde.
 ///
 /// Pointer-sized and cheap to clone.
 pub struct Membership<C: TypeConfig> {
     parts: Arc<Parts<C>>,
 }
 
-/// Invariants: every node in `incoming`, `outgoing` and `goal` is in `nodes`; `goal` is empty during joint consensus.
+/// Invariants: every node in `incoming`, `outgoing` and `goal` is in `nodes`; `goal` is empty during joint
+/// consensus.
 #[derive(Clone, PartialEq, Eq)]
-// The first four fields separate the reference count, which every apply changes, from the cache lines that every message reads.
+// The first four fields separate the reference count, which every apply changes, from the cache lines that
+// every message reads.
 #[repr(C)]
 struct Parts<C: TypeConfig> {
     incoming: BTreeSet<C::NodeId>,
     /// The members to remove when joint consensus ends or the goal is reached.
     retiring: BTreeSet<C::NodeId>,
-    /// The latest store of every member and recent former member. A former member's keeps its data from joining again.
+    /// The latest store of every member and recent former member. A former member's keeps its data from
+    /// joining again.
     stores: BTreeMap<C::NodeId, StoreId>,
-    /// The target voters, which take effect once all of them have caught up. Empty unless some of them are still
-    /// learners.
+    /// The target voters, which take effect once all of them have caught up. Empty unless some of them are
+    /// still learners.
     goal: BTreeSet<C::NodeId>,
     /// Empty unless joint.
     outgoing: BTreeSet<C::NodeId>,
     nodes: BTreeMap<C::NodeId, C::Node>,
     cluster: ClusterId,
-    /// `None` unless a member has ever had a zone. The log may then still hold entries in membership format 2.
+    /// `None` unless a member has ever had a zone. The log may then still hold entries in membership
+    /// format 2.
     zones: Option<Box<Zones<C::NodeId>>>,
     /// The clusters that this one has replaced, by a restore or recovery.
     ancestors: Vec<ClusterId>,
@@ -116,10 +120,11 @@ impl<C: TypeConfig> Membership<C> {
         Parts { incoming: nodes.keys().copied().collect(), nodes, ..Parts::default() }.into()
     }
 
-    /// A membership with the given voters; the other `nodes` are learners. Returns `None` if a voter is not in `nodes`.
+    /// A membership with the given voters; the other `nodes` are learners. Returns `None` if a voter is not
+    /// in `nodes`.
     ///
-    /// Do not decode a stored membership with it. The result has no cluster id or store ids, so its nodes elect no leader. Use
-    /// [`ByteForm`](crate::ByteForm).
+    /// Do not decode a stored membership with it. The result has no cluster id or store ids, so its nodes
+    /// elect no leader. Use [`ByteForm`](crate::ByteForm).
     pub fn new(voters: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Option<Self> {
         voters
             .iter()
@@ -127,8 +132,8 @@ impl<C: TypeConfig> Membership<C> {
             .then(|| Parts { incoming: voters, nodes, ..Parts::default() }.into())
     }
 
-    /// The first membership of a cluster. `founder` is the only voter; the other `nodes` are promoted once they have
-    /// caught up.
+    /// The first membership of a cluster. `founder` is the only voter; the other `nodes` are promoted once
+    /// they have caught up.
     pub(crate) fn founded(
         cluster: ClusterId,
         founder: C::NodeId,
@@ -141,7 +146,8 @@ impl<C: TypeConfig> Membership<C> {
         Parts { incoming, nodes, goal, cluster, stores, ..Parts::default() }.into()
     }
 
-    /// The first membership of a cluster whose `nodes` have all imported the same state, and so vote from the start.
+    /// The first membership of a cluster whose `nodes` have all imported the same state, and so vote from the
+    /// start.
     pub(crate) fn imported(
         cluster: ClusterId,
         nodes: BTreeMap<C::NodeId, C::Node>,
@@ -150,11 +156,11 @@ impl<C: TypeConfig> Membership<C> {
         Parts { incoming: nodes.keys().copied().collect(), nodes, cluster, stores, ..Parts::default() }.into()
     }
 
-    /// The first membership of the group that entry `at` splits off this one. `nodes` maps each member of this group to
-    /// its node id in the new group, whose first leader is the counterpart of `leader`.
+    /// The first membership of the group that entry `at` splits off this one. `nodes` maps each member of
+    /// this group to its node id in the new group, whose first leader is the counterpart of `leader`.
     ///
-    /// Returns `None` if a membership change is in progress, `nodes` does not map exactly the members, `leader` is not a voter, or a
-    /// member is a witness.
+    /// Returns `None` if a membership change is in progress, `nodes` does not map exactly the members,
+    /// `leader` is not a voter, or a member is a witness.
     pub(crate) fn split_off(
         &self,
         at: LogId,
@@ -175,8 +181,8 @@ impl<C: TypeConfig> Membership<C> {
         let parts = Parts {
             incoming: renamed().filter(|(_, old)| parts.incoming.contains(old)).map(|(new, _)| new).collect(),
             nodes: renamed().map(|(new, old)| (new, parts.nodes[old].clone())).collect(),
-            // The cluster id is the first leader's store id. Nodes that were given different leaders therefore end up
-            // in different clusters, and reject each other's messages.
+            // The cluster id is the first leader's store id. Nodes that were given different leaders
+            // therefore end up in different clusters, and reject each other's messages.
             cluster: ClusterId::new(store(leader).bits()),
             stores: renamed().map(|(new, old)| (new, store(*old))).collect(),
             zones: parts.zones.as_ref().map(|zones| Box::new(zones.renamed(nodes))),
@@ -198,8 +204,8 @@ impl<C: TypeConfig> Membership<C> {
         parts.incoming.iter().copied().find(|id| !parts.cluster.is_none() && leads(id))
     }
 
-    /// The next membership on the way to `voters` and `nodes`: the target itself if at most one voter changes,
-    /// otherwise a joint membership.
+    /// The next membership on the way to `voters` and `nodes`: the target itself if at most one voter
+    /// changes, otherwise a joint membership.
     pub(crate) fn toward(&self, voters: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Self {
         assert!(!self.is_joint(), "a joint membership must be left before the next change: {self:?}");
         let mut next = Parts { incoming: voters, goal: BTreeSet::new(), ..self.with_target_members(nodes) };
@@ -210,8 +216,8 @@ impl<C: TypeConfig> Membership<C> {
         Self::from(next).left()
     }
 
-    /// Adds `nodes` as members and records `goal` as the target voters. Members that are not in `nodes` retire when the
-    /// goal is reached.
+    /// Adds `nodes` as members and records `goal` as the target voters. Members that are not in `nodes`
+    /// retire when the goal is reached.
     pub(crate) fn with_goal(&self, goal: BTreeSet<C::NodeId>, nodes: BTreeMap<C::NodeId, C::Node>) -> Self {
         Parts { goal, ..self.with_target_members(nodes) }.into()
     }
@@ -258,12 +264,14 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.cluster
     }
 
-    /// The clusters that this one was restored or recovered from, and [fences](crate::guide::failures#fencing).
+    /// The clusters that this one was restored or recovered from, and
+    /// [fences](crate::guide::failures#fencing).
     pub fn ancestors(&self) -> &[ClusterId] {
         &self.parts.ancestors
     }
 
-    /// The store of a member or of a [recent former member](crate::guide::membership#former-members); the latest one, if its id has returned.
+    /// The store of a member or of a [recent former member](crate::guide::membership#former-members); the
+    /// latest one, if its id has returned.
     #[inline]
     pub fn store(&self, id: C::NodeId) -> Option<StoreId> {
         self.member(id).map_or_else(|| self.parts.stores.get(&id).copied(), |(_, store)| *store)
@@ -301,7 +309,8 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.stores.values().copied()
     }
 
-    /// The former members that may be forgotten: all but the first leader of a [split-off](Self::is_split_off) group.
+    /// The former members that may be forgotten: all but the first leader of a
+    /// [split-off](Self::is_split_off) group.
     pub(crate) fn former_members(&self) -> impl Iterator<Item = (C::NodeId, StoreId)> {
         let Parts { stores, nodes, cluster, .. } = &*self.parts;
         let stores = stores.iter().map(|(id, store)| (*id, *store));
@@ -327,14 +336,15 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.members.iter().find(|(member, _)| *member == id)
     }
 
-    /// Whether `id` is a member with this store. A membership entry from an earlier cluster may list another store
-    /// under the same id.
+    /// Whether `id` is a member with this store. A membership entry from an earlier cluster may list another
+    /// store under the same id.
     #[inline]
     pub(crate) fn names(&self, id: C::NodeId, store: StoreId) -> bool {
         self.member(id).is_some_and(|(_, own)| own.unwrap_or_default() == store)
     }
 
-    /// The target voters, which the leader installs once they have caught up. Empty if no such change is pending.
+    /// The target voters, which the leader installs once they have caught up. Empty if no such change is
+    /// pending.
     pub fn goal(&self) -> &BTreeSet<C::NodeId> {
         &self.parts.goal
     }
@@ -396,8 +406,8 @@ impl<C: TypeConfig> Membership<C> {
         self.parts.incoming.union(&self.parts.outgoing).copied()
     }
 
-    /// Whether the nodes that satisfy `agrees` form a quorum: a majority of the voters and, during joint consensus, of
-    /// the outgoing voters too. A membership without voters has no quorum.
+    /// Whether the nodes that satisfy `agrees` form a quorum: a majority of the voters and, during joint
+    /// consensus, of the outgoing voters too. A membership without voters has no quorum.
     pub fn is_quorum(&self, agrees: impl Fn(C::NodeId) -> bool) -> bool {
         self.quorum_value(agrees)
     }
@@ -407,8 +417,8 @@ impl<C: TypeConfig> Membership<C> {
         !self.is_quorum(|id| !rejected(id))
     }
 
-    /// The greatest value that a quorum has reached, given each voter's `value`: for example the commit index, given
-    /// match indexes. Returns the default if there are no voters.
+    /// The greatest value that a quorum has reached, given each voter's `value`: for example the commit
+    /// index, given match indexes. Returns the default if there are no voters.
     pub fn quorum_value<V: Ord + Copy + Default>(&self, value: impl Fn(C::NodeId) -> V) -> V {
         let incoming = majority_value(self.parts.voters.iter(), &value);
         if self.parts.outgoing.is_empty() {
@@ -491,8 +501,8 @@ impl<C: TypeConfig> Default for MembershipAt<C> {
     }
 }
 
-/// An atomic membership change. It takes one entry, or two with joint consensus. [`Set`](Self::Set) may first take
-/// another to add learners.
+/// An atomic membership change. It takes one entry, or two with joint consensus. [`Set`](Self::Set) may first
+/// take another to add learners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -513,21 +523,24 @@ pub enum MembershipChange<C: TypeConfig> {
     Demote(BTreeSet<C::NodeId>),
     /// Removes voters or learners.
     Remove(BTreeSet<C::NodeId>),
-    /// Makes exactly these members the voters: learners among them are promoted, voters not among them are removed.
+    /// Makes exactly these members the voters: learners among them are promoted, voters not among them are
+    /// removed.
     SetVoters(BTreeSet<C::NodeId>),
     /// Changes members' addresses.
     UpdateNodes(BTreeMap<C::NodeId, C::Node>),
-    /// Replaces the whole membership. New nodes join as learners at once, and the voters change when all new voters
-    /// have caught up ([`Membership::goal`]). A later change of voters supersedes it.
+    /// Replaces the whole membership. New nodes join as learners at once, and the voters change when all new
+    /// voters have caught up ([`Membership::goal`]). A later change of voters supersedes it.
     Set {
         /// The new voters.
         voters: BTreeSet<C::NodeId>,
         /// All voters and learners, with their addresses.
         nodes: BTreeMap<C::NodeId, C::Node>,
     },
-    /// Assigns members to [zones](crate::guide::zones#zone-aware-commit). An empty name removes the assignment. Only the leader accepts it.
+    /// Assigns members to [zones](crate::guide::zones#zone-aware-commit). An empty name removes the
+    /// assignment. Only the leader accepts it.
     SetZones(BTreeMap<C::NodeId, String>),
-    /// Sets [`Membership::commit_zones`]. Lowering it also works while too few zones are up. Only the leader accepts it.
+    /// Sets [`Membership::commit_zones`]. Lowering it also works while too few zones are up. Only the leader
+    /// accepts it.
     SetCommitZones(u32),
 }
 

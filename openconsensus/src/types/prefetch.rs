@@ -1,7 +1,7 @@
 //! Prefetches memory into the CPU cache. Nothing here affects anything but speed.
 //!
-//! A visit to one of thousands of replicas would miss the cache dozens of times, and wait for each miss in turn. A worker knows its next
-//! visits, so it prefetches their memory during the current one.
+//! A visit to one of thousands of replicas would miss the cache dozens of times, and wait for each miss in
+//! turn. A worker knows its next visits, so it prefetches their memory during the current one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 /// The smallest capacity of a [`VecDeque`] that has been used.
 const SMALL_QUEUE: usize = 4;
 
-/// How many pointers lie between a replica and the memory to prefetch. Following them is fast once the lower depths are cached.
+/// How many pointers lie between a replica and the memory to prefetch. Following them is fast once the lower
+/// depths are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Depth {
     One,
@@ -46,7 +47,8 @@ pub(crate) fn prefetch_ends<T>(queue: &VecDeque<T>) {
     }
 }
 
-/// Prefetches a large value in steps. A CPU tracks about ten misses at a time, and a prefetch beyond that stalls like a load.
+/// Prefetches a large value in steps. A CPU tracks about ten misses at a time, and a prefetch beyond that
+/// stalls like a load.
 #[derive(Default)]
 pub(crate) struct Gradual {
     next: usize,
@@ -79,7 +81,8 @@ fn address<T: ?Sized>(value: &T) -> usize {
     std::ptr::from_ref(value).addr()
 }
 
-/// The number of iterations does not depend on `start`, so the compiler unrolls the loop for a constant `length`.
+/// The number of iterations does not depend on `start`, so the compiler unrolls the loop for a constant
+/// `length`.
 #[inline(always)]
 fn bytes(start: usize, length: usize) {
     (0..length.div_ceil(LINE_BYTES)).for_each(|number| line(start + number * LINE_BYTES));

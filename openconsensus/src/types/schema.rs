@@ -35,12 +35,13 @@ impl Schema {
     /// The schema of a program that declares none: version 1 of any application.
     pub const UNDECLARED: Self = Self::new("undeclared", 1..=1);
 
-    /// The schema of a build that applies commands up to the end of `versions`, and works with peers from its start on.
+    /// The schema of a build that applies commands up to the end of `versions`, and works with peers from its
+    /// start on.
     ///
     /// # Panics
     ///
-    /// Unless the name is 1 to 64 visible ASCII characters, and `versions` is not empty and starts at 1 or above. In a constant this is
-    /// a compile error.
+    /// Unless the name is 1 to 64 visible ASCII characters, and `versions` is not empty and starts at 1 or
+    /// above. In a constant this is a compile error.
     pub const fn new(name: &'static str, versions: RangeInclusive<u32>) -> Self {
         let (oldest, newest) = (*versions.start(), *versions.end());
         assert!(
@@ -67,7 +68,8 @@ impl Schema {
         self.newest
     }
 
-    /// Checks that a node with this schema may talk to `peer`. A network calls it before it delivers any message.
+    /// Checks that a node with this schema may talk to `peer`. A network calls it before it delivers any
+    /// message.
     ///
     /// # Errors
     ///

@@ -9,8 +9,8 @@ use super::type_config::TypeConfig;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SessionId {
-    /// An index that was applied when the session started; later is better. An unknown session that is older than an
-    /// evicted one counts as expired.
+    /// An index that was applied when the session started; later is better. An unknown session that is older
+    /// than an evicted one counts as expired.
     pub after: Index,
     /// A random number that distinguishes sessions with the same `after`.
     pub random: u64,
@@ -22,7 +22,8 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// Identifies a write in a session. Retries with the same id, on any node, are applied once and get the same response.
+/// Identifies a write in a session. Retries with the same id, on any node, are applied once and get the same
+/// response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SessionWrite {

@@ -25,7 +25,8 @@ pub enum Decision {
     RemoveVoters(BTreeSet<u64>),
     /// Removes dead learners.
     RemoveLearners(BTreeSet<u64>),
-    /// Removes the dead learners that the [goal](View::goal) waits for. That cancels it, and leaves the voters as they are.
+    /// Removes the dead learners that the [goal](View::goal) waits for. That cancels it, and leaves the
+    /// voters as they are.
     CancelGoal(BTreeSet<u64>),
 }
 
@@ -51,8 +52,8 @@ impl Decision {
         }
     }
 
-    /// The request for this change. It is never `Set`, which the leader defers if a learner has just fallen behind: it would then
-    /// complete at any later time, whatever the members' health.
+    /// The request for this change. It is never `Set`, which the leader defers if a learner has just fallen
+    /// behind: it would then complete at any later time, whatever the members' health.
     pub(super) fn change<C: NodeTypes>(&self, view: &View) -> MembershipChange<C> {
         match self {
             Self::Promote(ids) => MembershipChange::Promote(ids.clone()),

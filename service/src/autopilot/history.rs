@@ -1,4 +1,5 @@
-//! Turns samples of the leader's metrics into views: it measures how long each member has been healthy or down.
+//! Turns samples of the leader's metrics into views: it measures how long each member has been healthy or
+//! down.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use openconsensus::{Health, HealthFault, MembershipAt, RaftMetrics};
 use super::{Status, View};
 use crate::NodeTypes;
 
-/// The most time that the gap between two samples counts for. A leader whose process was paused has observed nothing meanwhile.
+/// The most time that the gap between two samples counts for. A leader whose process was paused has observed
+/// nothing meanwhile.
 const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// The view that follows `previous`, given a sample that was taken `gap` later.
@@ -40,7 +42,8 @@ pub(super) fn advance<C: NodeTypes>(
 fn sample<C: NodeTypes>(id: u64, metrics: &RaftMetrics<C>, health: &Health<C>) -> Status {
     let own = (id == metrics.id).then(|| health.own().fault);
     match own.or_else(|| health.condition(id).map(|peer| peer.fault())) {
-        // A pause of `apply` is no fault. Whether a learner has caught up, the leader checks at the promotion.
+        // A pause of `apply` is no fault. Whether a learner has caught up, the leader checks at the
+        // promotion.
         Some(None) => Status::Healthy(Duration::ZERO),
         // Its state may be the only good one, so only an operator replaces it.
         Some(Some(HealthFault::Unreachable))

@@ -10,7 +10,8 @@ use super::{Autopilot, Decision, Status, View};
 impl Autopilot {
     /// The next membership change, if one is due. It always [keeps fault tolerance](Self::keeps_tolerance).
     pub fn decide(&self, view: &View) -> Option<Decision> {
-        // A change that cannot commit now would take effect when the quorum returns, by which time its reason may be gone.
+        // A change that cannot commit now would take effect when the quorum returns, by which time its reason
+        // may be gone.
         let (voters, live) =
             (view.voters.keys().copied().collect(), view.members(|status| status.down_for().is_none()));
         let has_quorum = quorum(view.voters.len()) <= live.intersection(&voters).count();
@@ -32,10 +33,12 @@ impl Autopilot {
     /// Whether changing the voters to `voters`, and removing the other voters, lowers neither of these:
     ///
     /// * The *actual tolerance*: how many more of the healthy members may fail, and whether any one zone may.
-    /// * The *nominal tolerance*: the same if all members were healthy. It may fall only as far as that of the target.
+    /// * The *nominal tolerance*: the same if all members were healthy. It may fall only as far as that of
+    ///   the target.
     ///
-    /// Each must hold separately for a quorum that includes a full voter, and for the zones that a commit requires. A joint membership
-    /// needs both quorums, so its tolerance is the lesser of the old and the new one.
+    /// Each must hold separately for a quorum that includes a full voter, and for the zones that a commit
+    /// requires. A joint membership needs both quorums, so its tolerance is the lesser of the old and the new
+    /// one.
     pub fn keeps_tolerance(&self, view: &View, voters: &BTreeSet<u64>) -> bool {
         let removed = view.voters.keys().copied().filter(|id| !voters.contains(id)).collect();
         self.keeps_tolerance_without(view, voters, &removed)
@@ -58,7 +61,8 @@ impl Autopilot {
         longest_first(members, Status::down_for, self.dead_time)
     }
 
-    /// The stable learners, longest stable first. Of those with the same zone and kind, no change needs more than the target.
+    /// The stable learners, longest stable first. Of those with the same zone and kind, no change needs more
+    /// than the target.
     fn stable(&self, view: &View) -> Vec<u64> {
         let (mut stable, mut counts) =
             (longest_first(&view.learners, Status::healthy_for, self.stable_time), BTreeMap::new());
@@ -91,7 +95,8 @@ impl Autopilot {
 
     fn promote(&self, view: &View) -> Option<Decision> {
         let (stable, before) = (self.stable(view), view.voters.len());
-        // An even number of voters has a larger quorum than the odd number below it, and tolerates no more failures.
+        // An even number of voters has a larger quorum than the odd number below it, and tolerates no more
+        // failures.
         let mut sizes =
             (before + 1..=self.voters.min(before + stable.len())).rev().filter(|size| size % 2 == 1);
         sizes.find_map(|size| {
@@ -121,8 +126,8 @@ impl Autopilot {
         non_empty(removed).map(Decision::RemoveLearners)
     }
 
-    /// Of the `decisions` that keep the tolerance, the first one that spreads the voters most evenly over known zones, and then comes
-    /// closest to this number of `witnesses`.
+    /// Of the `decisions` that keep the tolerance, the first one that spreads the voters most evenly over
+    /// known zones, and then comes closest to this number of `witnesses`.
     fn best(
         &self,
         view: &View,

@@ -11,9 +11,11 @@ pub struct View {
     pub voters: BTreeMap<u64, Status>,
     /// The other members.
     pub learners: BTreeMap<u64, Status>,
-    /// The [target voters](openconsensus::Membership::goal) of a replacement or bootstrap that waits for learners to catch up.
+    /// The [target voters](openconsensus::Membership::goal) of a replacement or bootstrap that waits for
+    /// learners to catch up.
     pub goal: BTreeSet<u64>,
-    /// Whether a bootstrap is in progress, the membership is joint or uncommitted, or leadership is being transferred.
+    /// Whether a bootstrap is in progress, the membership is joint or uncommitted, or leadership is being
+    /// transferred.
     pub is_changing: bool,
     /// The members that are [witnesses](openconsensus::Witness).
     pub witnesses: BTreeSet<u64>,
@@ -29,7 +31,8 @@ pub struct View {
 pub enum Status {
     /// It has no [fault](openconsensus::HealthFault).
     Healthy(Duration),
-    /// Neither healthy nor down: for example its log lags, or its disk is stalled. A member that has diverged stays sick when it stops.
+    /// Neither healthy nor down: for example its log lags, or its disk is stalled. A member that has diverged
+    /// stays sick when it stops.
     Sick,
     /// It is unreachable or has lost its data, or a node of another cluster responds at its address.
     Down(Duration),

@@ -11,8 +11,8 @@ use crate::process::outcome::Result;
 /// The flags of an [`Autopilot`].
 #[derive(Clone, Debug, Args)]
 pub struct AutopilotArgs {
-    /// Keep this many voters, an odd number of at least 3: promote stable learners, replace dead voters and remove other
-    /// dead members. Pass it to all nodes
+    /// Keep this many voters, an odd number of at least 3: promote stable learners, replace dead voters and
+    /// remove other dead members. Pass it to all nodes
     #[arg(long, help_heading = "Autopilot", value_name = "VOTERS")]
     autopilot: Option<usize>,
     /// How long a learner must be healthy before it may vote. Default: 10

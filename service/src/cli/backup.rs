@@ -22,7 +22,8 @@ use crate::{Profile, Program, Store};
 pub struct BackupArgs<P: Program> {
     #[command(flatten)]
     client: ClientArgs<P>,
-    /// The node to back up; default: the first available endpoint or member, or with --local the first endpoint
+    /// The node to back up; default: the first available endpoint or member, or with --local the first
+    /// endpoint
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     node: Option<String>,
     /// Back up the node's local state, which may lack acknowledged writes. Works without a quorum
@@ -34,7 +35,8 @@ pub struct BackupArgs<P: Program> {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// The output file; once complete and verified, it replaces an earlier backup of the same cluster, but no other file
+    /// The output file; once complete and verified, it replaces an earlier backup of the same cluster, but no
+    /// other file
     file: PathBuf,
 }
 
@@ -70,7 +72,8 @@ pub struct RestoreArgs {
 ///
 /// # Errors
 ///
-/// No node can serve it, the file cannot be written, or it exists and is not a backup of this cluster. An existing file then stays unchanged.
+/// No node can serve it, the file cannot be written, or it exists and is not a backup of this cluster. An
+/// existing file then stays unchanged.
 pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
     if args.file.as_os_str() == "-" {
         return Err(Failure::usage(
@@ -103,7 +106,8 @@ pub async fn backup<P: Program, S: Store>(args: BackupArgs<P>) -> Result<Exit> {
 ///
 /// # Errors
 ///
-/// The backup is invalid or not of the pinned cluster, or the data directory is not empty. Nothing is created.
+/// The backup is invalid or not of the pinned cluster, or the data directory is not empty. Nothing is
+/// created.
 pub async fn restore<S: Store>(args: RestoreArgs, program: &Profile, store: &S) -> Result<Exit> {
     let RestoreArgs { file, id, address, data_dir, source, fence, term, json, .. } = args;
     let backup =

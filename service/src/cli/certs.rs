@@ -28,10 +28,12 @@ const CA_MARGIN_DAYS: u32 = 3650;
 /// `certs`.
 #[derive(Clone, Debug, Args)]
 pub struct CertsArgs<P: Program> {
-    /// Output directory. An existing CA in it signs the certificates, and is renewed if it would expire before them
+    /// Output directory. An existing CA in it signs the certificates, and is renewed if it would expire
+    /// before them
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// The nodes that get a certificate. Without ids, all nodes share node.pem. There are always client.pem and admin.pem
+    /// The nodes that get a certificate. Without ids, all nodes share node.pem. There are always client.pem
+    /// and admin.pem
     #[arg(value_name = "ID", value_delimiter = ',')]
     nodes: Vec<u64>,
     /// The name of the cluster, which all certificates have

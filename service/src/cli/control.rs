@@ -1,5 +1,5 @@
-//! The commands that control one node: `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`, `forget-leader`, `clear-divergence` and
-//! `config`.
+//! The commands that control one node: `snapshot`, `purge`, `campaign`, `elections`, `heartbeats`,
+//! `forget-leader`, `clear-divergence` and `config`.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -107,8 +107,8 @@ enum ConfigCommand<P: Program> {
     Set {
         #[command(flatten)]
         node: NodeArgs<P>,
-        /// Settings that `config show` lists, such as snapshot-after=1000 or log=debug. An empty value restores a
-        /// derived default
+        /// Settings that `config show` lists, such as snapshot-after=1000 or log=debug. An empty value
+        /// restores a derived default
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_change)]
         changes: Vec<(String, String)>,
     },

@@ -42,7 +42,8 @@ pub struct QueryArgs<A: Application> {
     /// Accept a state that is stale by up to this long
     #[arg(long, group = "freshness", value_name = "SECONDS", value_parser = parse_seconds)]
     within: Option<Duration>,
-    /// Accept any state that contains this position or log index. A restored or recovered cluster needs a position
+    /// Accept any state that contains this position or log index. A restored or recovered cluster needs a
+    /// position
     #[arg(long, group = "freshness", value_name = "INDEX[@CLUSTER_ID]")]
     entry: Option<Position>,
     /// Read the local state of the first endpoint, however stale. It needs no quorum
@@ -58,7 +59,8 @@ pub struct QueryArgs<A: Application> {
 pub struct SubscribeArgs<A: Application> {
     #[command(flatten)]
     client: ClientArgs<A>,
-    /// Start after this position or log index instead of now. A restored or recovered cluster needs a position
+    /// Start after this position or log index instead of now. A restored or recovered cluster needs a
+    /// position
     #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
     after: Option<Position>,
 }

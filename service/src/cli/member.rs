@@ -71,7 +71,8 @@ enum MemberCommand<P: Program> {
     Add {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// The node, as in 4=127.0.0.1:7004. A node with --peers needs only its address, and joins as an empty one would
+        /// The node, as in 4=127.0.0.1:7004. A node with --peers needs only its address, and joins as an
+        /// empty one would
         #[arg(value_name = "[ID=]HOST:PORT", value_parser = parse_newcomer)]
         node: (Option<u64>, String),
         /// Wait up to this many seconds for it to catch up, or with --peers to start and join
@@ -119,7 +120,8 @@ enum MemberCommand<P: Program> {
     Address {
         #[command(flatten)]
         change: ChangeArgs<P>,
-        /// The member's id or old address, and its new address, as in 2=127.0.0.1:7012 or 127.0.0.1:7002=127.0.0.1:7012
+        /// The member's id or old address, and its new address, as in 2=127.0.0.1:7012 or
+        /// 127.0.0.1:7002=127.0.0.1:7012
         #[arg(value_name = "MEMBER=HOST:PORT", value_parser = parse_move)]
         node: (MemberRef, String),
     },
@@ -167,7 +169,8 @@ impl FromStr for MemberRef {
 }
 
 impl MemberRef {
-    /// The id. An address must be that of exactly one member other than `except`; either of a member's two ports will do.
+    /// The id. An address must be that of exactly one member other than `except`; either of a member's two
+    /// ports will do.
     async fn resolve(&self, admin: &Admin, except: Option<u64>) -> Result<u64> {
         let address = match self {
             Self::Id(id) => return Ok(*id),
@@ -283,7 +286,8 @@ pub async fn member<P: Program>(args: MemberArgs<P>) -> Result<Exit> {
 }
 
 impl Change {
-    /// Runs `change`, which adds the node at `address`. A node with another cluster's pin ignores the leader, as if it were down.
+    /// Runs `change`, which adds the node at `address`. A node with another cluster's pin ignores the leader,
+    /// as if it were down.
     fn with_pin_check(self, address: String, change: impl FnOnce(Self) -> Run) -> Run {
         let (admin, change) = (self.admin.clone(), change(self));
         Box::pin(async move {

@@ -13,7 +13,8 @@ use crate::repair::{NewCluster, OldNodes, Target};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct TermArgs {
-    /// Start in a term above this one, if terms serve as fencing tokens. The first term is always at least the Unix time in seconds
+    /// Start in a term above this one, if terms serve as fencing tokens. The first term is always at least
+    /// the Unix time in seconds
     #[arg(long, value_name = "TERM")]
     after_term: Option<u64>,
 }
@@ -30,8 +31,8 @@ pub(super) struct FenceArgs {
     /// Do not stop the old cluster's nodes. Use this for a rehearsal on a copy of a live cluster's data
     #[arg(long)]
     pub(super) no_fence: bool,
-    /// Stop the old cluster even if it still serves, and lose the writes that only it has. Without this flag, the new node does
-    /// not start beside a cluster that has a quorum
+    /// Stop the old cluster even if it still serves, and lose the writes that only it has. Without this flag,
+    /// the new node does not start beside a cluster that has a quorum
     #[arg(long, conflicts_with = "no_fence")]
     replace_live: bool,
 }

@@ -17,7 +17,8 @@ pub fn main<A: Application<Store: Default>>() -> ExitCode {
     main_with::<A>(|builder| builder)
 }
 
-/// As [`main`]. For `serve`, `configure` gets the builder with the settings of the flags, to add leader tasks or services.
+/// As [`main`]. For `serve`, `configure` gets the builder with the settings of the flags, to add leader tasks
+/// or services.
 pub fn main_with<A: Application<Store: Default>>(
     configure: impl FnOnce(NodeBuilder<A>) -> NodeBuilder<A>,
 ) -> ExitCode {
@@ -68,7 +69,8 @@ pub struct GlobalArgs<P: Program> {
 }
 
 impl<P: Program> GlobalArgs<P> {
-    /// Sets up the process, runs `command` and prints its error. Call it once. `node_runtime` is `None` unless the command is `serve`.
+    /// Sets up the process, runs `command` and prints its error. Call it once. `node_runtime` is `None`
+    /// unless the command is `serve`.
     pub fn run(
         self,
         node_runtime: Option<io::Result<Runtime>>,
@@ -108,7 +110,8 @@ impl<A: Application> Command<A> {
         Some(args.runtime())
     }
 
-    /// Runs the command. `Root` is the parser of the whole program, for `completions`. See [`main_with_store`] for the arguments.
+    /// Runs the command. `Root` is the parser of the whole program, for `completions`. See
+    /// [`main_with_store`] for the arguments.
     ///
     /// # Errors
     ///

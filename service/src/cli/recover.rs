@@ -47,7 +47,8 @@ pub struct RecoverArgs {
 ///
 /// # Errors
 ///
-/// No directory is usable, they belong to different clusters or not to the pinned one, or the operator does not confirm. Nothing is changed.
+/// No directory is usable, they belong to different clusters or not to the pinned one, or the operator does
+/// not confirm. Nothing is changed.
 pub async fn recover<S: Store>(args: RecoverArgs, program: &Profile, store: &S) -> Result<Exit> {
     if let Some(file) = args.dirs.iter().find(|dir| dir.is_file()) {
         return Err(Failure::refused(format!(

@@ -24,8 +24,8 @@ use crate::{Node, NodeBuilder, Service};
 /// `serve`.
 #[derive(Clone, Debug, Args)]
 pub struct ServeArgs<P: Service> {
-    /// The addresses of all nodes: the same list on each. They bootstrap a cluster once all are running and empty. An
-    /// empty node that finds a cluster joins it, in place of the member that had its address
+    /// The addresses of all nodes: the same list on each. They bootstrap a cluster once all are running and
+    /// empty. An empty node that finds a cluster joins it, in place of the member that had its address
     #[arg(
         long,
         env = env_name::<P>("PEERS"),
@@ -34,25 +34,28 @@ pub struct ServeArgs<P: Service> {
         conflicts_with_all = ["init", "join"]
     )]
     peers: Vec<Vec<String>>,
-    /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing wait for them
+    /// Never bootstrap a cluster. Set it once the cluster exists, so that nodes whose volumes are missing
+    /// wait for them
     #[arg(long, env = env_name::<P>("NO_BOOTSTRAP"), value_parser = Variable(BoolishValueParser::new()))]
     no_bootstrap: bool,
     /// For tests and demos: an empty node skips its start wait, and may then found a second cluster
     #[arg(long, hide = true)]
     bootstrap_at_once: bool,
-    /// Run only in the cluster with this id, which `status` prints: exit on another cluster's directory, join no other
-    /// cluster, and never bootstrap. Set it once the cluster exists. Restore and recovery change the id
+    /// Run only in the cluster with this id, which `status` prints: exit on another cluster's directory, join
+    /// no other cluster, and never bootstrap. Set it once the cluster exists. Restore and recovery change the
+    /// id
     #[arg(long, env = env_name::<P>("REQUIRE_CLUSTER_ID"), value_name = "ID", value_parser = trimmed(parse_id))]
     require_cluster_id: Option<ClusterId>,
-    /// The node id: a number that this cluster has never used for another node. Default: that of the data directory, or
-    /// a generated one
+    /// The node id: a number that this cluster has never used for another node. Default: that of the data
+    /// directory, or a generated one
     #[arg(long)]
     id: Option<u64>,
-    /// Listen address; port 0 picks a free port. HOST:PORT/HOST:PORT separates peers from clients: use that form
-    /// wherever this node's address is given
+    /// Listen address; port 0 picks a free port. HOST:PORT/HOST:PORT separates peers from clients: use that
+    /// form wherever this node's address is given
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     listen: String,
-    /// Allow non-loopback addresses without TLS, as behind a service mesh. Any client that reaches the port controls the cluster
+    /// Allow non-loopback addresses without TLS, as behind a service mesh. Any client that reaches the port
+    /// controls the cluster
     #[arg(long)]
     insecure: bool,
     /// The data directory; created if missing
@@ -61,12 +64,12 @@ pub struct ServeArgs<P: Service> {
     /// The size of a WAL segment. There are at least two. Default: 16 MiB, or 4 MiB for a state in memory
     #[arg(long, value_name = "BYTES")]
     log_segment_bytes: Option<u64>,
-    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed what is
-    /// written during one snapshot transfer. Default: about a quarter of the free disk space
+    /// Maximum bytes of log to retain for lagging peers, and of a follower's unapplied log. It must exceed
+    /// what is written during one snapshot transfer. Default: about a quarter of the free disk space
     #[arg(long, value_name = "BYTES")]
     log_hold_bytes: Option<u64>,
-    /// Disk space to reserve, capped at a quarter of the disk. A nearly full node releases it for deletes, and rejects
-    /// writes that add data. Four times `--uncommitted-bytes` is enough; 0 disables it
+    /// Disk space to reserve, capped at a quarter of the disk. A nearly full node releases it for deletes,
+    /// and rejects writes that add data. Four times `--uncommitted-bytes` is enough; 0 disables it
     #[arg(long, default_value_t = plan::DISK_RESERVE_BYTES, value_name = "BYTES")]
     disk_reserve_bytes: u64,
     /// The cluster name. Peers with another name are rejected
@@ -75,19 +78,22 @@ pub struct ServeArgs<P: Service> {
     /// The address that peers and clients use, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_address))]
     advertise: Option<String>,
-    /// Bootstrap a cluster with these members. Pass the same list to all of them. Ignored if the directory has data
+    /// Bootstrap a cluster with these members. Pass the same list to all of them. Ignored if the directory
+    /// has data
     #[arg(long, value_name = "1=HOST:PORT,...", conflicts_with = "join")]
     init: Option<NodeList>,
     /// Start empty and wait for `member add`. Ignored if the directory has data
     #[arg(long)]
     join: bool,
-    /// Run as a witness: a small node that votes and keeps the log, but has no state and serves no client. Pass it at every start
+    /// Run as a witness: a small node that votes and keeps the log, but has no state and serves no client.
+    /// Pass it at every start
     #[arg(long)]
     witness: bool,
     /// The zone of this node, which it has the leader record after each start. See `zones`
     #[arg(long, env = env_name::<P>("ZONE"), value_name = "NAME", value_parser = super::zones::parse_zone)]
     zone: Option<String>,
-    /// Move leadership to the healthy voter with the highest priority: the same list on each node. Other addresses have 0
+    /// Move leadership to the healthy voter with the highest priority: the same list on each node. Other
+    /// addresses have 0
     #[arg(
         long,
         env = env_name::<P>("ELECTION_PRIORITY"),
@@ -101,23 +107,27 @@ pub struct ServeArgs<P: Service> {
     /// Compress the snapshots and large appends that this node sends, for each peer that supports it
     #[arg(long)]
     compress: bool,
-    /// Override these peers' addresses in the membership: after all addresses have changed, or for tunnels and proxies
+    /// Override these peers' addresses in the membership: after all addresses have changed, or for tunnels
+    /// and proxies
     #[arg(long, value_name = "2=HOST:PORT,...")]
     peer_via: Option<NodeList>,
     /// Threads for clients and peers; disk I/O has its own. Default: one per core, but one on two cores
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
-    /// Serve /metrics (Prometheus), /health, /live and /readyz without TLS; port 0 picks a free port. A non-loopback
-    /// address needs `--expose-monitoring`
+    /// Serve /metrics (Prometheus), /health, /live and /readyz without TLS; port 0 picks a free port. A
+    /// non-loopback address needs `--expose-monitoring`
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_port))]
     metrics: Option<String>,
-    /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs `--expose-monitoring`
+    /// Serve the cluster dashboard without TLS; port 0 picks a free port. A non-loopback address needs
+    /// `--expose-monitoring`
     #[arg(long, value_name = "HOST:PORT", value_parser = trimmed(parse_port))]
     dashboard: Option<String>,
-    /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no other port
+    /// Allow non-loopback addresses for the read-only ports of `--metrics` and `--dashboard`. It opens no
+    /// other port
     #[arg(long)]
     expose_monitoring: bool,
-    /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every node's state [default: 3600]
+    /// How often the leader checks that all nodes have the same data; 0 disables it. Each check scans every
+    /// node's state [default: 3600]
     #[arg(long, value_name = "SECONDS")]
     compare_interval_seconds: Option<u64>,
     /// Print the line that begins with `ready` as JSON
@@ -125,12 +135,13 @@ pub struct ServeArgs<P: Service> {
     json: bool,
     #[command(flatten, next_help_heading = "Timeouts and limits")]
     config: ConfigArgs,
-    /// Whether `--snapshot-after` and `--snapshot-after-bytes` also wait until the entries are as large as the latest
-    /// snapshot (proportional), or not (fixed). Default: proportional.
-    /// It has no effect on a state that is stored once, as on redb or fjall
+    /// Whether `--snapshot-after` and `--snapshot-after-bytes` also wait until the entries are as large as
+    /// the latest snapshot (proportional), or not (fixed). Default: proportional. It has no effect on a state
+    /// that is stored once, as on redb or fjall
     #[arg(long, help_heading = "Timeouts and limits", value_name = "POLICY", value_parser = snapshot_policy_parser())]
     snapshot_policy: Option<SnapshotPolicy>,
-    /// Maximum client connections, lowered to fit the open-file limit. Peers, probes and admin calls do not count
+    /// Maximum client connections, lowered to fit the open-file limit. Peers, probes and admin calls do not
+    /// count
     #[arg(
         long,
         help_heading = "Limits for clients",
@@ -144,12 +155,12 @@ pub struct ServeArgs<P: Service> {
     request_bytes: u64,
     #[command(flatten)]
     tls: TlsArgs<P>,
-    /// Also accept and make plaintext connections, while a cluster switches to TLS. A non-loopback address needs
-    /// `--insecure`
+    /// Also accept and make plaintext connections, while a cluster switches to TLS. A non-loopback address
+    /// needs `--insecure`
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_optional: bool,
-    /// Let every client certificate take backups, and change members and settings. By default, that needs the name
-    /// admin.CLUSTER.openconsensus
+    /// Let every client certificate take backups, and change members and settings. By default, that needs the
+    /// name admin.CLUSTER.openconsensus
     #[arg(long, requires = "tls_cert", help_heading = "TLS")]
     tls_clients_administer: bool,
     #[command(flatten)]
@@ -238,8 +249,8 @@ impl<P: Service> ServeArgs<P> {
         }
     }
 
-    /// Names the variable that set the cluster name, if a failure to start quotes that name. The operator may have set it for
-    /// clients only, and must not conclude that the data directory is another node's.
+    /// Names the variable that set the cluster name, if a failure to start quotes that name. The operator may
+    /// have set it for clients only, and must not conclude that the data directory is another node's.
     fn with_origin_of_name(&self, Failure { exit, mut text }: Failure) -> Failure {
         let (variable, name, default) = (env_name::<P>("CLUSTER"), &self.cluster, P::PROFILE.name());
         let is_origin = name != default && std::env::var(variable).is_ok_and(|value| value.trim() == name);

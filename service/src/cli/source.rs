@@ -15,8 +15,8 @@ const PINS: [&str; 2] = ["REQUIRE_CLUSTER_ID", "CLUSTER_ID"];
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct SourceArgs {
-    /// Accept only data of the cluster with this id. Default: the pin, if the variable of --require-cluster-id or of
-    /// --cluster-id is set
+    /// Accept only data of the cluster with this id. Default: the pin, if the variable of
+    /// --require-cluster-id or of --cluster-id is set
     #[arg(long, value_name = "ID", value_parser = trimmed(parse_id))]
     from_cluster: Option<ClusterId>,
 }

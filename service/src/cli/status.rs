@@ -29,8 +29,8 @@ pub struct StatusArgs<P: Program> {
     json: bool,
 }
 
-/// Prints the status of every member. The result is negative if no leader responds, a witness is stuck, or another cluster keeps a
-/// member from serving.
+/// Prints the status of every member. The result is negative if no leader responds, a witness is stuck, or
+/// another cluster keeps a member from serving.
 ///
 /// # Errors
 ///
@@ -150,7 +150,8 @@ fn member_table(cluster: &ClusterStatus) -> Table {
     table
 }
 
-/// Which of the members that have responded are pinned to their cluster. A member with another pin does not run.
+/// Which of the members that have responded are pinned to their cluster. A member with another pin does not
+/// run.
 fn pin_line(cluster: &ClusterStatus) -> String {
     let members = cluster
         .members

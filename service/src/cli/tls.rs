@@ -46,7 +46,8 @@ pub struct TlsArgs<P: Program> {
         requires = "tls_cert"
     )]
     tls_ca: Option<PathBuf>,
-    /// Maximum connection age in seconds, and so the delay of a revocation. Use the same value on nodes and clients
+    /// Maximum connection age in seconds, and so the delay of a revocation. Use the same value on nodes and
+    /// clients
     #[arg(
         long,
         help_heading = "TLS",
@@ -61,7 +62,8 @@ pub struct TlsArgs<P: Program> {
 }
 
 impl<P: Program> TlsArgs<P> {
-    /// Loads the certificates, or returns `None` without `--tls-cert`. With `optional`, plaintext is allowed too.
+    /// Loads the certificates, or returns `None` without `--tls-cert`. With `optional`, plaintext is allowed
+    /// too.
     ///
     /// # Errors
     ///

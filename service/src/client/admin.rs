@@ -71,17 +71,20 @@ impl Admin {
         self.admin_call(plan, "Status", proto::StatusRequest {}).await
     }
 
-    /// Compares the states of all members, which may take up to `wait` to compute their digests. Writes continue meanwhile.
+    /// Compares the states of all members, which may take up to `wait` to compute their digests. Writes
+    /// continue meanwhile.
     ///
     /// # Errors
     ///
-    /// `Refused` if the state machine computes no digest. Divergence is not an error: check the replicas of the response.
+    /// `Refused` if the state machine computes no digest. Divergence is not an error: check the replicas of
+    /// the response.
     pub async fn compare(&self, wait: Duration) -> Result<proto::CompareResponse, ClientError> {
         let plan = Plan { work: wait, ..self.plan(Target::Leader, Safety::LongRead) };
         self.admin_call(plan, "Compare", proto::CompareRequest { wait_ms: millis(wait) }).await
     }
 
-    /// The local status of the node at `endpoint`. It does not retry, so a node that is down is detected quickly.
+    /// The local status of the node at `endpoint`. It does not retry, so a node that is down is detected
+    /// quickly.
     ///
     /// # Errors
     ///
@@ -108,13 +111,13 @@ impl Admin {
         Ok(SnapshotTaken { index: response.index, term: response.term, size_bytes: response.size_bytes })
     }
 
-    /// Purges the log of the node at `endpoint` through the entry `upto`, or by default through its snapshot. Returns
-    /// the index and term of the last purged entry. The call is idempotent, but is not retried.
+    /// Purges the log of the node at `endpoint` through the entry `upto`, or by default through its snapshot.
+    /// Returns the index and term of the last purged entry. The call is idempotent, but is not retried.
     ///
     /// # Errors
     ///
-    /// `Refused` if the snapshot does not cover `upto`. `Unavailable` if the node does not respond, or is sending or
-    /// receiving a snapshot.
+    /// `Refused` if the snapshot does not cover `upto`. `Unavailable` if the node does not respond, or is
+    /// sending or receiving a snapshot.
     pub async fn purge(&self, endpoint: &str, upto: Option<u64>) -> Result<(u64, u64), ClientError> {
         let response = self
             .admin_call::<proto::PurgeResponse>(
@@ -162,8 +165,8 @@ impl Admin {
         Ok(found.filter(|found| self.is_member(found, leader)).unwrap_or(status))
     }
 
-    /// The status of `member`, directly or proxied by an endpoint. If neither reaches it, the result of the direct call, which may be
-    /// from a node outside the cluster.
+    /// The status of `member`, directly or proxied by an endpoint. If neither reaches it, the result of the
+    /// direct call, which may be from a node outside the cluster.
     pub(crate) async fn member_status(&self, member: &Member) -> Result<StatusResponse, ClientError> {
         let anyone = Self(self.unpinned());
         let plan = self.plan(Target::Once(&member.address), Safety::Read);
@@ -230,8 +233,8 @@ impl Admin {
             .is_none_or(|(ours, theirs)| ours.to_string() == *theirs)
     }
 
-    /// Adds a learner, which receives the log but does not vote. With `wait`, it waits up to that long for the learner
-    /// to catch up.
+    /// Adds a learner, which receives the log but does not vote. With `wait`, it waits up to that long for
+    /// the learner to catch up.
     ///
     /// # Errors
     ///
@@ -250,8 +253,8 @@ impl Admin {
         Ok(MemberChange { index: response.index, note: response.note })
     }
 
-    /// Replaces the member `old` with node `id`, whose data directory is empty, and waits up to `wait` for completion. A
-    /// repeated call only waits.
+    /// Replaces the member `old` with node `id`, whose data directory is empty, and waits up to `wait` for
+    /// completion. A repeated call only waits.
     ///
     /// # Errors
     ///
@@ -323,8 +326,9 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when it is not a member, or already has that address. Also when another member has it, and one
-    /// of the two is running where the membership says: only members that have swapped addresses may share one.
+    /// See [`ClientError`]; `Refused` when it is not a member, or already has that address. Also when another
+    /// member has it, and one of the two is running where the membership says: only members that have swapped
+    /// addresses may share one.
     pub async fn member_move(&self, id: u64, address: &str) -> Result<MemberChange, ClientError> {
         self.check_swap(id, address).await?;
         let response = self
@@ -341,14 +345,14 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` when the target does not vote, `Failed` when it did not take over in time. It
-    /// may then still take over.
+    /// See [`ClientError`]; `Refused` when the target does not vote, `Failed` when it did not take over in
+    /// time. It may then still take over.
     pub async fn transfer(&self, target: Option<u64>) -> Result<u64, ClientError> {
         self.transfer_at(Target::Any, target).await
     }
 
-    /// As [`transfer`](Self::transfer), but sends the request only to the node at `endpoint`, which need not be the
-    /// leader.
+    /// As [`transfer`](Self::transfer), but sends the request only to the node at `endpoint`, which need not
+    /// be the leader.
     ///
     /// # Errors
     ///

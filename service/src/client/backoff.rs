@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// A busy node needs time to work off its backlog, so the pause may grow to this multiple of the usual maximum.
+/// A busy node needs time to work off its backlog, so the pause may grow to this multiple of the usual
+/// maximum.
 const BUSY_FACTOR: u32 = 10;
 
 /// Why a call makes another attempt.

@@ -7,8 +7,8 @@ use super::{Admin, BackupParts, ClientError};
 use crate::proto;
 
 impl Admin {
-    /// Streams a point-in-time backup from the node at `endpoint`. It contains every write that was acknowledged before
-    /// the call. [`BackupFile::download`](crate::repair::BackupFile::download) saves it.
+    /// Streams a point-in-time backup from the node at `endpoint`. It contains every write that was
+    /// acknowledged before the call. [`BackupFile::download`](crate::repair::BackupFile::download) saves it.
     ///
     /// # Errors
     ///

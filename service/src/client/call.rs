@@ -1,4 +1,5 @@
-//! One call: making attempts where the router says, interpreting each response, and deciding whether to retry.
+//! One call: making attempts where the router says, interpreting each response, and deciding whether to
+//! retry.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -21,8 +22,9 @@ use crate::address::for_clients;
 use crate::proto::failure::Kind;
 use crate::proto::{Failure, Fallible, millis};
 
-/// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with less would
-/// likely time out, and turn a write that definitely had no effect into one with an unknown outcome.
+/// The least time that a retry needs before the deadline, capped at a quarter of the timeout. A retry with
+/// less would likely time out, and turn a write that definitely had no effect into one with an unknown
+/// outcome.
 pub(super) fn retry_min(timeout: Duration) -> Duration {
     Duration::from_millis(100).min(timeout / 4)
 }
@@ -60,7 +62,8 @@ pub enum Safety {
     Write,
     /// A write that is safe to retry, for example because a session deduplicates it.
     IdempotentWrite,
-    /// A read. With [`Target::Once`], it fails after the [attempt timeout](super::ClientOptions::attempt_timeout).
+    /// A read. With [`Target::Once`], it fails after the [attempt
+    /// timeout](super::ClientOptions::attempt_timeout).
     Read,
     /// A read or an idempotent operation that may use the whole timeout with any target.
     LongRead,
@@ -83,7 +86,8 @@ pub struct Plan<'a> {
 #[derive(Debug)]
 enum Attempt<R> {
     Done(R),
-    /// The call may be retried, at `leader` if there is a hint. The attempt had no effect, unless `is_unknown`.
+    /// The call may be retried, at `leader` if there is a hint. The attempt had no effect, unless
+    /// `is_unknown`.
     Retry {
         reason: String,
         leader: Option<String>,
@@ -91,7 +95,8 @@ enum Attempt<R> {
     },
     /// The node is overloaded. The attempt had no effect.
     Busy(String),
-    /// The node will never serve the call: one side rejects the other's certificate, or a witness got a read. Another node may work.
+    /// The node will never serve the call: one side rejects the other's certificate, or a witness got a read.
+    /// Another node may work.
     Unfit(String),
     /// The node belongs to another cluster.
     WrongCluster(String),
@@ -103,12 +108,14 @@ enum Attempt<R> {
 /// What the attempts of a call say about whether a retry can help.
 #[derive(Default)]
 struct Rejections {
-    /// Since a member last may have got the request: the addresses that were tried, and why those that will never serve it will not.
+    /// Since a member last may have got the request: the addresses that were tried, and why those that will
+    /// never serve it will not.
     tried: BTreeMap<String, Option<String>>,
     wrong_cluster: Option<String>,
     /// The error of each address where the latest attempt reached no member.
     not_sent: BTreeMap<String, String>,
-    /// The addresses where the latest attempt may have reached a member, with its error. The most recent is last.
+    /// The addresses where the latest attempt may have reached a member, with its error. The most recent is
+    /// last.
     members: Vec<(String, String)>,
 }
 
@@ -136,7 +143,8 @@ impl Rejections {
         }
     }
 
-    /// Why the call is rejected, if every address that the caller has named will never serve it, and no other known member does.
+    /// Why the call is rejected, if every address that the caller has named will never serve it, and no other
+    /// known member does.
     fn final_reason(&self, target: Target<'_>, connection: &Connection) -> Option<String> {
         let reason = |address: &str| self.tried.get(for_clients(address)).cloned().flatten();
         match target {
@@ -334,7 +342,8 @@ impl Connection {
     ) -> Option<Result<(Stub, Option<String>), Status>> {
         let open = async {
             let (node, forward) = lease.open(self.identity.pin_for(plan.target)).await?;
-            // Such a request is never sent twice, so a node that has hung since its last response must not get it.
+            // Such a request is never sent twice, so a node that has hung since its last response must not
+            // get it.
             if plan.safety == Safety::Write && matches!(plan.target, Target::Leader | Target::Any) {
                 drop(self.ping(node.clone()).boxed().await);
             }
@@ -410,7 +419,8 @@ fn classify_status<R>(address: &str, safety: Safety, status: &Status) -> Attempt
     if is_untrusted(status) {
         return Attempt::Unfit(reason);
     }
-    // tonic derives a code from the failure of a connection too, and only that of a node says what became of the request.
+    // tonic derives a code from the failure of a connection too, and only that of a node says what became of
+    // the request.
     if is_broken(status) && !is_not_sent(status) {
         return unknown(safety, format!("{address}: {reason}"));
     }

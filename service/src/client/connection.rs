@@ -21,7 +21,8 @@ use crate::address::for_clients;
 /// A longer timeout, such as `Duration::MAX`, would overflow its deadline.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_hours(30 * 365 * 24);
 
-/// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the writes of a session.
+/// The link to one cluster, on which all clients are built. It finds the leader, retries, and numbers the
+/// writes of a session.
 ///
 /// Clones share connections, the session and the judgement of nodes. Calls run concurrently.
 #[derive(Clone, Debug)]
@@ -37,9 +38,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A client that reaches the cluster through `endpoints`, each a `host:port`. One reachable endpoint is enough: it
-    /// names the leader, and proxies calls if the client cannot connect there. The first call connects, and is `Refused`
-    /// if the endpoints belong to different clusters.
+    /// A client that reaches the cluster through `endpoints`, each a `host:port`. One reachable endpoint is
+    /// enough: it names the leader, and proxies calls if the client cannot connect there. The first call
+    /// connects, and is `Refused` if the endpoints belong to different clusters.
     pub fn new(profile: Profile, endpoints: Vec<String>, options: ClientOptions) -> Self {
         Self::with_identity(profile, endpoints, options, Identity::default())
     }
@@ -73,7 +74,8 @@ impl Connection {
         self
     }
 
-    /// A clone whose calls back off and retry while the node is busy, instead of failing with [`Busy`](super::ClientError::Busy).
+    /// A clone whose calls back off and retry while the node is busy, instead of failing with
+    /// [`Busy`](super::ClientError::Busy).
     #[must_use]
     pub fn retrying_when_busy(&self) -> Self {
         Self { retries_when_busy: true, ..self.clone() }

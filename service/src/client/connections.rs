@@ -104,7 +104,8 @@ impl Connections {
         self.lease(address, Need::Connection, true).detach(self.0.timing.connect).await
     }
 
-    /// As [`channel`](Self::channel), if the connection leads to the member `id`. The name in `address` may be stale.
+    /// As [`channel`](Self::channel), if the connection leads to the member `id`. The name in `address` may
+    /// be stale.
     pub(crate) async fn channel_to_member(&self, id: u64, address: &str) -> Option<Channel> {
         let (lease, timeout) = (self.lease(address, Need::Address, true), self.0.timing.connect);
         let opened = tokio::time::timeout(timeout, lease.open(ClusterPin::default())).await.ok()?;

@@ -11,8 +11,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` if it is not a voter, `Failed` if it does not win or its leader's lease forbids
-    /// it to campaign.
+    /// See [`ClientError`]; `Refused` if it is not a voter, `Failed` if it does not win or its leader's lease
+    /// forbids it to campaign.
     pub async fn campaign(&self, endpoint: &str) -> Result<u64, ClientError> {
         // Leaves time for the response to arrive before the client's deadline.
         let wait = self.timeout() / 2;
@@ -72,7 +72,8 @@ impl Admin {
         .map(drop)
     }
 
-    /// Clears the verdict that the node at `endpoint` has diverged, so that it serves its state again. Idempotent.
+    /// Clears the verdict that the node at `endpoint` has diverged, so that it serves its state again.
+    /// Idempotent.
     ///
     /// # Errors
     ///
@@ -86,7 +87,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Moves log time forward to the leader's wall clock. Every lease and session ends that much sooner. Idempotent.
+    /// Moves log time forward to the leader's wall clock. Every lease and session ends that much sooner.
+    /// Idempotent.
     ///
     /// # Errors
     ///
@@ -98,13 +100,13 @@ impl Admin {
             .map(drop)
     }
 
-    /// Changes the timeouts, limits and log filter of the node at `endpoint` until it restarts, and returns all
-    /// settings. The keys are the option names of `serve`, and `changes` may be empty. Idempotent.
+    /// Changes the timeouts, limits and log filter of the node at `endpoint` until it restarts, and returns
+    /// all settings. The keys are the option names of `serve`, and `changes` may be empty. Idempotent.
     ///
     /// # Errors
     ///
-    /// `Refused` if a value is invalid or cannot change at runtime; no setting changes then. `Unavailable` if the node
-    /// does not respond.
+    /// `Refused` if a value is invalid or cannot change at runtime; no setting changes then. `Unavailable` if
+    /// the node does not respond.
     pub async fn configure(
         &self,
         endpoint: &str,

@@ -26,13 +26,15 @@ use crate::proto::Session;
 use crate::proto::data::{self, Encoding, Payload, QueryRequest, QueryResponse, WriteRequest, WriteResponse};
 use crate::{Application, CommandOf, Program, ResponseOf};
 
-/// A client of the application `A`. It finds the leader, and retries until its [timeout](ClientOptions::timeout).
+/// A client of the application `A`. It finds the leader, and retries until its
+/// [timeout](ClientOptions::timeout).
 ///
 /// Clones share connections and the session, and calls run concurrently. It dereferences to [`Admin`].
 ///
-/// Concurrent writes of up to 16 KiB are merged into the requests of one stream, so the metric `requests_total` counts fewer requests than
-/// commands. If a request fails, its commands are retried one by one. The client keeps as many writes in flight as the cluster completes in
-/// about a third of the timeout, up to 2 MiB. Further writes queue, and fail with `Busy` if they cannot leave the queue in time. Once many
+/// Concurrent writes of up to 16 KiB are merged into the requests of one stream, so the metric
+/// `requests_total` counts fewer requests than commands. If a request fails, its commands are retried one by
+/// one. The client keeps as many writes in flight as the cluster completes in about a third of the timeout,
+/// up to 2 MiB. Further writes queue, and fail with `Busy` if they cannot leave the queue in time. Once many
 /// callers have timed out, the client shortens the queue, and the writes beyond it fail with `Busy` too.
 pub struct Client<A> {
     admin: Admin,
@@ -66,17 +68,19 @@ impl<A: Application> Client<A> {
         Connection::with_cluster_id(self, id).into()
     }
 
-    /// Applies `command` exactly once, and returns its response. If the future is dropped, it is applied at most once.
+    /// Applies `command` exactly once, and returns its response. If the future is dropped, it is applied at
+    /// most once.
     ///
     /// # Errors
     ///
-    /// `Unknown` if the command may have been applied, or was applied but its response is unreadable. After any other error it
-    /// was not applied.
+    /// `Unknown` if the command may have been applied, or was applied but its response is unreadable. After
+    /// any other error it was not applied.
     pub async fn write(&self, command: &CommandOf<A>) -> Result<ResponseOf<A>, ClientError> {
         Ok(self.write_indexed(command).await?.0)
     }
 
-    /// As [`write`](Self::write), and also returns a log index at or after the command, for [`Freshness::Entry`].
+    /// As [`write`](Self::write), and also returns a log index at or after the command, for
+    /// [`Freshness::Entry`].
     ///
     /// # Errors
     ///
@@ -88,7 +92,8 @@ impl<A: Application> Client<A> {
         Ok((response.parse_result().map_err(ClientError::unreadable_response)?, index))
     }
 
-    /// Applies up to [`COMMANDS_MAX`](data::COMMANDS_MAX) commands in order, each exactly once. Other writes may interleave.
+    /// Applies up to [`COMMANDS_MAX`](data::COMMANDS_MAX) commands in order, each exactly once. Other writes
+    /// may interleave.
     ///
     /// # Errors
     ///
@@ -111,7 +116,8 @@ impl<A: Application> Client<A> {
 
     /// Evaluates a query on any node that satisfies `freshness`.
     ///
-    /// The index of [`Freshness::Entry`] is valid in one cluster only, like that of [`subscribe`](Self::subscribe).
+    /// The index of [`Freshness::Entry`] is valid in one cluster only, like that of
+    /// [`subscribe`](Self::subscribe).
     ///
     /// # Errors
     ///
@@ -120,8 +126,8 @@ impl<A: Application> Client<A> {
         Ok(self.query_indexed(query, freshness).await?.0)
     }
 
-    /// As [`query_with`](Self::query_with), and also returns the last log index in the state that the query read.
-    /// [Subscribe](Self::subscribe) after it to get exactly the later commands.
+    /// As [`query_with`](Self::query_with), and also returns the last log index in the state that the query
+    /// read. [Subscribe](Self::subscribe) after it to get exactly the later commands.
     ///
     /// # Errors
     ///
@@ -141,9 +147,10 @@ impl<A: Application> Client<A> {
 
     /// Subscribes to the commands after the log index `after`. With `None`, it starts during this call.
     ///
-    /// An index is valid in one cluster only. To resume in another process, store the [`cluster_id`](Connection::cluster_id)
-    /// with it, and use [`with_cluster_id`](Self::with_cluster_id). Without that, a restored or recovered cluster refuses an index
-    /// below the first that this client has returned.
+    /// An index is valid in one cluster only. To resume in another process, store the
+    /// [`cluster_id`](Connection::cluster_id) with it, and use [`with_cluster_id`](Self::with_cluster_id).
+    /// Without that, a restored or recovered cluster refuses an index below the first that this client has
+    /// returned.
     ///
     /// # Errors
     ///
@@ -182,7 +189,8 @@ impl<A> fmt::Debug for Client<A> {
     }
 }
 
-/// Rejects a command that would arrive as another one. The node cannot check that, because it never sees the original.
+/// Rejects a command that would arrive as another one. The node cannot check that, because it never sees the
+/// original.
 fn encode_command<C: StoredConfig>(command: &C::Command) -> Result<Payload, ClientError> {
     let invalid = |error: String| ClientError::Refused(format!("invalid command: {error}"));
     if <C as TypeConfig>::VERIFY_COMMANDS {

@@ -33,8 +33,8 @@ pub trait Page: Fallible + Default + Send + 'static {
 
 type Open<P, E> = Box<dyn Fn(Option<Index>) -> BoxFuture<'static, Result<Parts<P>, E>> + Send + Sync>;
 
-/// Yields each entry of a history once and in order, across failovers. All methods are cancel-safe, and make progress however
-/// often they are cancelled.
+/// Yields each entry of a history once and in order, across failovers. All methods are cancel-safe, and make
+/// progress however often they are cancelled.
 pub struct Feed<P: Page, E = ClientError> {
     connection: Connection,
     open: Open<P, E>,
@@ -48,8 +48,8 @@ pub struct Feed<P: Page, E = ClientError> {
 }
 
 impl<P: Page, E: From<ClientError> + Send + 'static> Feed<P, E> {
-    /// A feed that starts after the index `after`, or else where its first stream starts. `open` opens a stream after an index, at
-    /// [any node](Target::Any) of `connection`.
+    /// A feed that starts after the index `after`, or else where its first stream starts. `open` opens a
+    /// stream after an index, at [any node](Target::Any) of `connection`.
     pub fn new(
         connection: Connection,
         after: Option<Index>,

@@ -23,7 +23,8 @@ pub(super) struct Identity {
     pin: ClusterPin,
     is_explicit: bool,
     is_checked: AtomicBool,
-    /// The lowest log index that the client has returned to its caller, or 0 if the caller has named the cluster.
+    /// The lowest log index that the client has returned to its caller, or 0 if the caller has named the
+    /// cluster.
     first_index: AtomicU64,
 }
 
@@ -35,8 +36,8 @@ impl Default for Identity {
 }
 
 impl Identity {
-    /// The pin for a call. Administration of a single node must also work outside the cluster, for example before the
-    /// node joins, so only an explicit id restricts it.
+    /// The pin for a call. Administration of a single node must also work outside the cluster, for example
+    /// before the node joins, so only an explicit id restricts it.
     pub(super) fn pin_for(&self, target: Target<'_>) -> ClusterPin {
         match target {
             Target::Once(_) if !self.is_explicit => ClusterPin::default(),
@@ -48,8 +49,8 @@ impl Identity {
 impl Connection {
     /// A client that uses only the cluster `id`, and skips endpoints of other clusters.
     ///
-    /// Without this, a client stays with the cluster that responds first. After a restore or recovery its calls are
-    /// `Refused`: create a new client.
+    /// Without this, a client stays with the cluster that responds first. After a restore or recovery its
+    /// calls are `Refused`: create a new client.
     #[must_use]
     pub fn with_cluster_id(&self, id: ClusterId) -> Self {
         let identity = Identity {
@@ -66,7 +67,8 @@ impl Connection {
         self.identity.is_explicit
     }
 
-    /// A clone for calls to single nodes, which may be outside the cluster. The caller must check who has responded.
+    /// A clone for calls to single nodes, which may be outside the cluster. The caller must check who has
+    /// responded.
     pub(crate) fn unpinned(&self) -> Self {
         Self { identity: Arc::default(), ..self.clone() }
     }
@@ -89,7 +91,8 @@ impl Connection {
         self.identity.first_index.store(Index::MAX, Ordering::Relaxed);
     }
 
-    /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's cluster.
+    /// The `cluster_id` of a request with `index`: empty, unless the index is known to be from this client's
+    /// cluster.
     pub(crate) fn cluster_of(&self, index: Option<Index>) -> String {
         let is_own = index.is_some_and(|index| self.identity.first_index.load(Ordering::Relaxed) <= index);
         self.cluster_id().filter(|_| is_own).map_or_default(format_id)
@@ -109,8 +112,8 @@ impl Connection {
         !has_one_node && !self.identity.is_checked.load(Ordering::Acquire)
     }
 
-    /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster, and skips
-    /// the others.
+    /// Before the first call, verifies that the endpoints that respond promptly belong to one cluster, and
+    /// skips the others.
     pub(super) async fn check_endpoints(&self, target: Target<'_>) -> Result<(), ClientError> {
         if !self.needs_check(target) {
             return Ok(());
@@ -148,7 +151,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Checks that the endpoints belong to one cluster, including those that take the whole timeout to respond.
+    /// Checks that the endpoints belong to one cluster, including those that take the whole timeout to
+    /// respond.
     pub(super) async fn check_slow_endpoints(&self) -> Result<(), ClientError> {
         if self.identity.is_explicit || self.endpoints().len() < 2 {
             return Ok(());

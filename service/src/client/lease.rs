@@ -19,7 +19,8 @@ use super::link::Transfer;
 use super::routing::{LinkId, Need, Outcome, Waiting};
 use crate::proto::FORWARD_KEY;
 
-/// A connection to one node that adds the client's metadata to each request. Pass it to a generated gRPC client.
+/// A connection to one node that adds the client's metadata to each request. Pass it to a generated gRPC
+/// client.
 pub type Stub = InterceptedService<Channel, Metadata>;
 
 /// Adds the cluster id to requests, and asks for proxying while the leader is unreachable.

@@ -97,7 +97,8 @@ impl Link {
         })
     }
 
-    /// Whether it leads to the node that advertises its address. If not, a new connection may reach another node.
+    /// Whether it leads to the node that advertises its address. If not, a new connection may reach another
+    /// node.
     pub(super) fn is_direct(&self) -> bool {
         self.view.as_ref().is_some_and(|view| view.address == self.address)
     }
@@ -141,7 +142,8 @@ impl Transfer {
         Self { began: now, sent_before: sent, received, last_received: now }
     }
 
-    /// Whether no large message can explain the connection's silence: nothing arrives, and what was sent has had the time to.
+    /// Whether no large message can explain the connection's silence: nothing arrives, and what was sent has
+    /// had the time to.
     pub(super) fn is_over(&mut self, sent: u64, received: u64, timing: Timing, now: Time) -> bool {
         if self.received < received {
             (self.received, self.last_received) = (received, now);

@@ -31,7 +31,8 @@ const BACKLOGGED: &str =
 /// The responses of a stream.
 pub type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-/// The calls with which a gRPC service applies commands in a session. [`serve_stream`](crate::server::serve_stream) serves the stream.
+/// The calls with which a gRPC service applies commands in a session.
+/// [`serve_stream`](crate::server::serve_stream) serves the stream.
 pub trait WriteProtocol: 'static {
     /// One command.
     type Command: Clone + Send + Sync + 'static;
@@ -67,17 +68,19 @@ pub trait WriteProtocol: 'static {
     ) -> BoxFuture<'static, Result<Responses<Self::Response>, Status>>;
 }
 
-/// Merges the writes of concurrent callers, which amortizes the cost of a request. Each command is applied exactly once, and has its own
-/// outcome: if its request fails, it is retried alone under the same sequence number.
+/// Merges the writes of concurrent callers, which amortizes the cost of a request. Each command is applied
+/// exactly once, and has its own outcome: if its request fails, it is retried alone under the same sequence
+/// number.
 ///
-/// Clones share the stream, which is open only while there are writes. Pass every call a clone of the same [`Connection`].
+/// Clones share the stream, which is open only while there are writes. Pass every call a clone of the same
+/// [`Connection`].
 pub struct Merger<P: WriteProtocol>(Arc<Shared<P>>);
 
 struct Shared<P: WriteProtocol> {
     callers: AtomicUsize,
     backlog: Arc<Backlog>,
-    /// The input of the task that owns the stream, and whether that runs in the background runtime. It is closed
-    /// once that task has ended.
+    /// The input of the task that owns the stream, and whether that runs in the background runtime. It is
+    /// closed once that task has ended.
     queue: Mutex<Option<(mpsc::Sender<Queued<P>>, bool)>>,
 }
 
@@ -162,7 +165,8 @@ impl<P: WriteProtocol> Merger<P> {
             Ok(Err(_)) | Err(_) => is_taken.swap(true, Ordering::Relaxed),
         };
         connection.unknown_attempts.fetch_add(is_in_doubt.into(), Ordering::Relaxed);
-        // A unary call finds the leader, retries until the deadline, and returns an error that is specific to this command.
+        // A unary call finds the leader, retries until the deadline, and returns an error that is specific to
+        // this command.
         let unary = connection.until(deadline).retrying_when_busy();
         let retried = if unary.timeout() <= retry_min(connection.timeout()) {
             Err(ClientError::Unavailable {

@@ -15,7 +15,8 @@ use crate::grpc::raw::decode;
 use crate::proto::{BackupPart, Failure, Fallible};
 
 tokio::task_local! {
-    /// The lease of the running attempt. A generated client does not say on which connection it has opened a stream.
+    /// The lease of the running attempt. A generated client does not say on which connection it has opened a
+    /// stream.
     pub(super) static LEASE: Arc<Lease>;
 }
 
@@ -84,7 +85,8 @@ impl<P: Fallible + Default + Send + 'static> Parts<P> {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if the connection breaks. `Failed` if the node ends the stream, because it took too long or was not read.
+    /// `Unavailable` if the connection breaks. `Failed` if the node ends the stream, because it took too long
+    /// or was not read.
     pub async fn next_part(&mut self) -> Result<Option<P>, ClientError> {
         let broken = |status| ClientError::Unavailable { waited_ms: 0, last: describe(&status) };
         let rest = self.rest.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);

@@ -1,8 +1,9 @@
 //! The routing policy: which node gets a call, and when the client leaves a node. It has no I/O and no clock.
 //!
-//! The client judges a node by its connection and by its view of a leader, never by the duration of a call. A call that waits, is
-//! rejected or is cancelled only causes a *probe*, which asks the node for that view. While a node is suspect, a *survey* probes all
-//! others. The client leaves a node only for one that has responded better, so a slow cluster gets no extra load from retries.
+//! The client judges a node by its connection and by its view of a leader, never by the duration of a call. A
+//! call that waits, is rejected or is cancelled only causes a *probe*, which asks the node for that view.
+//! While a node is suspect, a *survey* probes all others. The client leaves a node only for one that has
+//! responded better, so a slow cluster gets no extra load from retries.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -54,7 +55,8 @@ pub(super) struct Waiting {
     /// The leader to which its request asks to be proxied.
     pub(super) forward: Option<String>,
     pub(super) since: Time,
-    /// Whether to repeat it even if its node responds on another connection, which a large message would explain.
+    /// Whether to repeat it even if its node responds on another connection, which a large message would
+    /// explain.
     pub(super) is_small: bool,
 }
 
@@ -72,7 +74,8 @@ pub(super) struct Router {
     timing: Timing,
     endpoints: Vec<String>,
     members: (u64, Vec<String>),
-    /// Set by the first served call. Until then the client keeps to its endpoints, so that it reports a wrong one.
+    /// Set by the first served call. Until then the client keeps to its endpoints, so that it reports a wrong
+    /// one.
     allows_members: bool,
     /// The address of the next call.
     route: Option<String>,
@@ -251,7 +254,8 @@ impl Router {
         false
     }
 
-    /// Whether a request that is safe to repeat should be sent elsewhere. Call it once a tick while the attempt waits.
+    /// Whether a request that is safe to repeat should be sent elsewhere. Call it once a tick while the
+    /// attempt waits.
     pub(super) fn should_leave(&mut self, waiting: &Waiting, now: Time) -> bool {
         let (timing, overdue) = (self.timing, waiting.since + self.timing.probe_interval());
         let link = self.link_mut(waiting.link);

@@ -1,8 +1,8 @@
 //! Where a client's connections and timers run.
 //!
-//! They run on the runtime of its caller. But a current-thread runtime stops between its calls of `block_on`, and
-//! would then stall the callers on all other runtimes. So a client that it shares moves them to a thread of
-//! this crate.
+//! They run on the runtime of its caller. But a current-thread runtime stops between its calls of `block_on`,
+//! and would then stall the callers on all other runtimes. So a client that it shares moves them to a thread
+//! of this crate.
 
 use std::sync::LazyLock;
 

@@ -17,7 +17,8 @@ use crate::proto::{self, Fallible};
 #[derive(Debug, Default)]
 pub(super) struct CurrentSession {
     numbers: Mutex<Option<Arc<SessionNumbers>>>,
-    /// Held while a caller starts a session. Under overload, thousands of callers would otherwise each start one.
+    /// Held while a caller starts a session. Under overload, thousands of callers would otherwise each start
+    /// one.
     starting: tokio::sync::Mutex<()>,
 }
 
@@ -73,7 +74,8 @@ impl Connection {
         Ok(self.session.get().unwrap_or(session))
     }
 
-    /// Writes `count` commands exactly once. `send` makes one attempt, with the session and one sequence number per command.
+    /// Writes `count` commands exactly once. `send` makes one attempt, with the session and one sequence
+    /// number per command.
     ///
     /// # Errors
     ///
@@ -106,8 +108,8 @@ impl Connection {
         self.with_timeout(deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// As [`write_once`](Self::write_once), for writes that one [`session`](Self::session) has numbered. Returns `None` if the
-    /// session has expired and nothing was applied.
+    /// As [`write_once`](Self::write_once), for writes that one [`session`](Self::session) has numbered.
+    /// Returns `None` if the session has expired and nothing was applied.
     ///
     /// # Errors
     ///

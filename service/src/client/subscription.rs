@@ -15,8 +15,9 @@ use crate::process::outcome::Failure;
 use crate::proto::data::{self, Encoding, SubscribeRequest, SubscribeResponse};
 use crate::{Application, CommandOf, ResponseOf};
 
-/// Yields every applied command once and in log order, across failovers and restarts of nodes. It never skips one: if no node can
-/// continue, it reports a [`Gap`]. Made by [`Client::subscribe`](crate::Client::subscribe).
+/// Yields every applied command once and in log order, across failovers and restarts of nodes. It never skips
+/// one: if no node can continue, it reports a [`Gap`]. Made by
+/// [`Client::subscribe`](crate::Client::subscribe).
 pub struct Subscription<A> {
     encoded: EncodedSubscription,
     application: PhantomData<fn() -> A>,
@@ -40,11 +41,12 @@ pub struct Applied<C, R> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// The next commands are not available. Query the state with [`query_indexed`](crate::Client::query_indexed), and
-    /// subscribe after that index.
+    /// The next commands are not available. Query the state with
+    /// [`query_indexed`](crate::Client::query_indexed), and subscribe after that index.
     #[error("{0}; query the state, and subscribe after the index of that query")]
     Gap(Gap),
-    /// The next command or its response does not fit this program's types. Upgrade it, or subscribe after `index` to skip it.
+    /// The next command or its response does not fit this program's types. Upgrade it, or subscribe after
+    /// `index` to skip it.
     #[error("cannot decode the command at index {index}: {reason}")]
     #[non_exhaustive]
     Undecodable {
@@ -80,8 +82,9 @@ pub enum Gap {
         /// The last committed entry.
         last: Index,
     },
-    /// The endpoints belong to another cluster, usually after a restore or recovery. Commands that were yielded may be undone. Continue
-    /// with the client that [`with_cluster_id`](crate::Client::with_cluster_id) returns.
+    /// The endpoints belong to another cluster, usually after a restore or recovery. Commands that were
+    /// yielded may be undone. Continue with the client that
+    /// [`with_cluster_id`](crate::Client::with_cluster_id) returns.
     #[error("the endpoints belong to another cluster, {}: it may have been restored or recovered", format_id(*cluster))]
     #[non_exhaustive]
     ClusterChanged {
@@ -167,7 +170,8 @@ impl EncodedSubscription {
     }
 }
 
-// A gap in the middle of a stream is an empty page. The stream then ends, and opening the next one reports the gap.
+// A gap in the middle of a stream is an empty page. The stream then ends, and opening the next one reports
+// the gap.
 impl Page for SubscribeResponse {
     type Entry = data::Applied;
 

@@ -9,8 +9,8 @@ use super::{Admin, ClientError, MemberChange};
 use crate::proto::{self, MemberResponse, ZonesResponse};
 
 impl Admin {
-    /// The zones as the first node that responds sees them, and what the loss of each would do if all other members were healthy.
-    /// The leader's [status](proto::StatusResponse::losses) has what it would do now.
+    /// The zones as the first node that responds sees them, and what the loss of each would do if all other
+    /// members were healthy. The leader's [status](proto::StatusResponse::losses) has what it would do now.
     ///
     /// # Errors
     ///
@@ -32,8 +32,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// See [`ClientError`]; `Refused` if a name is invalid, too few zones would remain, or a member is not known to
-    /// support zones.
+    /// See [`ClientError`]; `Refused` if a name is invalid, too few zones would remain, or a member is not
+    /// known to support zones.
     pub async fn set_zones(&self, zones: BTreeMap<u64, String>) -> Result<MemberChange, ClientError> {
         self.change_zones("SetZones", proto::SetZonesRequest { zones }).await
     }

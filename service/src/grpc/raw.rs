@@ -1,4 +1,5 @@
-//! gRPC calls on encoded messages. All calls share one instantiation of tonic's machinery, which shortens builds.
+//! gRPC calls on encoded messages. All calls share one instantiation of tonic's machinery, which shortens
+//! builds.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

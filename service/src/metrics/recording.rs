@@ -35,7 +35,8 @@ struct Sample {
 }
 
 impl Recording {
-    /// Adds the recorded series to `scrape`. The exporter records a histogram as separate series, which are joined here.
+    /// Adds the recorded series to `scrape`. The exporter records a histogram as separate series, which are
+    /// joined here.
     fn add_to(&self, scrape: &mut Scrape) {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         for Series { name, kind, help, .. } in SERIES.iter().chain(HOST_SERIES) {
@@ -117,7 +118,8 @@ mod tests {
 
     use super::*;
 
-    /// Records a histogram of two nodes with interleaved buckets. Returns its samples, without the histogram's name.
+    /// Records a histogram of two nodes with interleaved buckets. Returns its samples, without the
+    /// histogram's name.
     fn scrape_with_bounds(bounds: [&'static str; 2]) -> Vec<String> {
         let name = SERIES.iter().find(|series| matches!(series.kind, SeriesKind::Histogram)).unwrap().name;
         let recording = Recording::default();

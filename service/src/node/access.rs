@@ -29,7 +29,8 @@ pub(super) fn is_for_operators(path: &str) -> bool {
     split(path).0 == ADMIN_SERVICE || is_restricted(path)
 }
 
-/// Whether the call at `path` must work when clients hold all connection slots: probes, and the calls of operators and other nodes.
+/// Whether the call at `path` must work when clients hold all connection slots: probes, and the calls of
+/// operators and other nodes.
 pub(super) fn is_exempt_from_limit(path: &str) -> bool {
     let (service, method) = split(path);
     is_for_operators(path)

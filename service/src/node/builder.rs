@@ -49,9 +49,10 @@ impl<P: Service> NodeBuilder<P> {
 
     /// Sets the addresses of all nodes, in any order. Give all nodes the same list, and no [`id`](Self::id).
     ///
-    /// The nodes bootstrap a cluster once all of them run and are empty. An empty node that finds a cluster joins it, in place of the
-    /// member that had its address. A node that was replaced before its start, or that autopilot has removed,
-    /// [restarts](Node::must_restart) and joins under a new id. Any other removed node stays out.
+    /// The nodes bootstrap a cluster once all of them run and are empty. An empty node that finds a cluster
+    /// joins it, in place of the member that had its address. A node that was replaced before its start, or
+    /// that autopilot has removed, [restarts](Node::must_restart) and joins under a new id. Any other removed
+    /// node stays out.
     ///
     /// A node that lists only itself neither adds members nor starts as one of several, unless it is
     /// [pinned](Self::require_cluster_id) or has [`no_bootstrap`](Self::no_bootstrap).
@@ -60,33 +61,37 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Sets the node id, which this cluster must never have used for another node. By default the node generates one with its stores.
+    /// Sets the node id, which this cluster must never have used for another node. By default the node
+    /// generates one with its stores.
     ///
-    /// Only a node with an id and without [`peers`](Self::peers) requires its peers' certificates to name their ids.
+    /// Only a node with an id and without [`peers`](Self::peers) requires its peers' certificates to name
+    /// their ids.
     pub fn id(mut self, id: u64) -> Self {
         self.plan.id = Some(id);
         self
     }
 
-    /// Bootstraps a cluster with these members, unless the directory has data. Give all of them the same list.
+    /// Bootstraps a cluster with these members, unless the directory has data. Give all of them the same
+    /// list.
     ///
-    /// With a single member, the cluster grows only once that node runs with [`wait_to_be_added`](Self::wait_to_be_added) instead, or
-    /// is [pinned](Self::require_cluster_id).
+    /// With a single member, the cluster grows only once that node runs with
+    /// [`wait_to_be_added`](Self::wait_to_be_added) instead, or is [pinned](Self::require_cluster_id).
     pub fn initial_members(mut self, members: impl IntoIterator<Item = (u64, String)>) -> Self {
         self.plan.origin = Origin::First(NodeList(members.into_iter().collect()));
         self
     }
 
-    /// Keeps the node out of any bootstrap. Set it once the cluster exists: if all volumes are missing, the empty nodes then wait
-    /// instead of forming an empty cluster. An empty node still joins a cluster that has a leader.
+    /// Keeps the node out of any bootstrap. Set it once the cluster exists: if all volumes are missing, the
+    /// empty nodes then wait instead of forming an empty cluster. An empty node still joins a cluster that
+    /// has a leader.
     pub fn no_bootstrap(mut self) -> Self {
         self.plan.forbids_bootstrap = true;
         self
     }
 
-    /// Pins the node to the cluster `id`, as `service/guide/deploying.md` explains. It then does not start
-    /// on another cluster's directory. An empty node joins only that cluster, and never bootstraps. Set it once the cluster exists,
-    /// and change it after a restore or recovery.
+    /// Pins the node to the cluster `id`, as `service/guide/deploying.md` explains. It then does not start on
+    /// another cluster's directory. An empty node joins only that cluster, and never bootstraps. Set it once
+    /// the cluster exists, and change it after a restore or recovery.
     pub fn require_cluster_id(mut self, id: ClusterId) -> Self {
         self.plan.required_cluster = Some(id);
         self
@@ -98,22 +103,24 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Makes the node a [witness](openconsensus::Witness): it votes and keeps the log, but has no state and runs no leader task. Its
-    /// directory then serves no other kind of node, and its [reader](NodeHandle::reader) is empty or closed.
+    /// Makes the node a [witness](openconsensus::Witness): it votes and keeps the log, but has no state and
+    /// runs no leader task. Its directory then serves no other kind of node, and its
+    /// [reader](NodeHandle::reader) is empty or closed.
     pub fn witness(mut self) -> Self {
         self.plan.is_witness = true;
         self
     }
 
-    /// Sets the [zone](openconsensus::guide::zones#zone-aware-commit) of the node. It has the leader record the zone after each start.
+    /// Sets the [zone](openconsensus::guide::zones#zone-aware-commit) of the node. It has the leader record
+    /// the zone after each start.
     pub fn zone(mut self, name: impl Into<String>) -> Self {
         self.plan.zone = Some(name.into());
         self
     }
 
-    /// Sets the [election priority](openconsensus::guide::membership#election-priority) of the members at these
-    /// addresses, and 0 for all others. Give all nodes the same list. Unless it is empty, it takes the place of the
-    /// application's own `election_priority`.
+    /// Sets the [election priority](openconsensus::guide::membership#election-priority) of the members at
+    /// these addresses, and 0 for all others. Give all nodes the same list. Unless it is empty, it takes the
+    /// place of the application's own `election_priority`.
     pub fn election_priority(
         mut self,
         priorities: impl IntoIterator<Item = (impl Into<String>, u32)>,
@@ -148,7 +155,8 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Sets the timeouts and limits of Raft. `forward_writes` is ignored: only the leader can check its disk space.
+    /// Sets the timeouts and limits of Raft. `forward_writes` is ignored: only the leader can check its disk
+    /// space.
     pub fn config(mut self, config: Config) -> Self {
         self.plan.config = Config { forward_writes: false, ..config };
         self.plan.args = None;
@@ -186,7 +194,8 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Requires mutual TLS from peers and clients, and an admin certificate for the calls that administer the cluster.
+    /// Requires mutual TLS from peers and clients, and an admin certificate for the calls that administer the
+    /// cluster.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::Tls) -> Self {
         self.plan.tls = Some(tls);
@@ -200,13 +209,15 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Allows all ports without TLS on addresses other than loopback. Any client that reaches the node then controls the cluster.
+    /// Allows all ports without TLS on addresses other than loopback. Any client that reaches the node then
+    /// controls the cluster.
     pub fn insecure(mut self) -> Self {
         self.plan.insecure = true;
         self
     }
 
-    /// Allows the read-only ports for metrics and the dashboard on addresses other than loopback. It opens no other port.
+    /// Allows the read-only ports for metrics and the dashboard on addresses other than loopback. It opens no
+    /// other port.
     pub fn expose_monitoring(mut self) -> Self {
         self.plan.exposes_monitoring = true;
         self
@@ -225,16 +236,18 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Sets how often the leader compares the replicas. The default is that of the [`config`](Self::config), or else an hour. Zero disables it.
+    /// Sets how often the leader compares the replicas. The default is that of the [`config`](Self::config),
+    /// or else an hour. Zero disables it.
     pub fn compare_interval(mut self, interval: Duration) -> Self {
         self.plan.compare_interval = Some(interval);
         self
     }
 
-    /// Serves the application's own gRPC services on the client port: `.services(|node| Services::default().with(server))`.
+    /// Serves the application's own gRPC services on the client port:
+    /// `.services(|node| Services::default().with(server))`.
     ///
-    /// They get the node's TLS, connection limit and cluster id check. [`NodeHandle::manage`] adds its request limit.
-    /// They must use this crate's version of tonic.
+    /// They get the node's TLS, connection limit and cluster id check. [`NodeHandle::manage`] adds its
+    /// request limit. They must use this crate's version of tonic.
     pub fn services(mut self, services: impl Fn(&NodeHandle<P>) -> Services + Send + Sync + 'static) -> Self {
         self.services.push(Box::new(services));
         self
@@ -248,8 +261,9 @@ impl<P: Service> NodeBuilder<P> {
 
     /// Runs `task` in each term that this node leads, once it has applied all entries of earlier terms.
     ///
-    /// The task is dropped when the node steps down or stops; tasks that it has spawned are not. A partitioned leader steps down
-    /// late, so two nodes may run the task briefly: change the state only with [`Leader::write`]. A panic stops the node.
+    /// The task is dropped when the node steps down or stops; tasks that it has spawned are not. A
+    /// partitioned leader steps down late, so two nodes may run the task briefly: change the state only with
+    /// [`Leader::write`]. A panic stops the node.
     pub fn leader_task<F>(mut self, task: impl Fn(Leader<P>) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -258,21 +272,22 @@ impl<P: Service> NodeBuilder<P> {
         self
     }
 
-    /// Opens the stores and ports, and starts the node on the current tokio runtime. It returns before the node has found its
-    /// cluster. After that node has shut down, the builder can start it again.
+    /// Opens the stores and ports, and starts the node on the current tokio runtime. It returns before the
+    /// node has found its cluster. After that node has shut down, the builder can start it again.
     ///
     /// # Errors
     ///
-    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked, fenced or not of the
-    /// [required cluster](Self::require_cluster_id). Or it was restored or recovered, and another cluster serves where the
-    /// new one would take its place.
+    /// A setting is invalid, a port is in use, or the data directory is foreign, corrupt, locked, fenced or
+    /// not of the [required cluster](Self::require_cluster_id). Or it was restored or recovered, and another
+    /// cluster serves where the new one would take its place.
     pub async fn start(&self) -> Result<Node<P>> {
         pin::log(&self.plan);
         start::start(self).await
     }
 
-    /// Runs a node until `shutdown` resolves, and starts it again whenever it [must restart](Node::must_restart). Calls `on_start`
-    /// after each start; the handles of an earlier node have stopped by then.
+    /// Runs a node until `shutdown` resolves, and starts it again whenever it [must
+    /// restart](Node::must_restart). Calls `on_start` after each start; the handles of an earlier node have
+    /// stopped by then.
     ///
     /// # Errors
     ///
@@ -285,7 +300,8 @@ impl<P: Service> NodeBuilder<P> {
         self.run(shutdown, on_start, |_| {}).await
     }
 
-    /// As [`run_until`](Self::run_until). Calls `on_failure` before it shuts down a node that will not restart.
+    /// As [`run_until`](Self::run_until). Calls `on_failure` before it shuts down a node that will not
+    /// restart.
     pub(crate) async fn run(
         &self,
         shutdown: impl Future<Output = ()>,

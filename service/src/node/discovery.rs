@@ -69,7 +69,8 @@ const CALL_INTERVAL_MAX: Duration = Duration::from_millis(1250);
 /// The name of the gRPC service.
 pub(super) const SERVICE: &str = "openconsensus.discovery.v1.Discovery";
 
-/// The part of a node that other nodes discover. Every node has one, so that no node bootstraps over its cluster.
+/// The part of a node that other nodes discover. Every node has one, so that no node bootstraps over its
+/// cluster.
 pub(crate) struct Discovery {
     raft: AnyRaft,
     /// The fields of the report that do not change while the node runs.
@@ -354,8 +355,8 @@ pub(super) fn check_zone(metrics: &RaftMetrics<Untyped>, zone: &str) -> Result<(
 
 /// The bootstrap in progress, if this node's log has nothing else.
 ///
-/// The leader admits no writes while the first entry is the membership. It does in the joint membership that follows its blank entry,
-/// so that one counts only at the end of the log.
+/// The leader admits no writes while the first entry is the membership. It does in the joint membership that
+/// follows its blank entry, so that one counts only at the end of the log.
 fn bootstrap(metrics: &RaftMetrics<Untyped>) -> Option<Bootstrap> {
     let (index, membership) = (metrics.membership.log_id.index, &metrics.membership.membership);
     let is_joint = membership.is_joint();

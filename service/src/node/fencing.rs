@@ -1,4 +1,5 @@
-//! Fencing after a restore or recovery: the new cluster stops the nodes of its ancestors, and they do not restart.
+//! Fencing after a restore or recovery: the new cluster stops the nodes of its ancestors, and they do not
+//! restart.
 
 pub(crate) mod check_file;
 pub(crate) mod history_file;
@@ -68,8 +69,8 @@ impl Targets {
 
 /// Fences `targets`, and those of the other members, until the operator deletes the file. Never resolves.
 ///
-/// An ancestor's node may also return at an expected address. A node that is not in its own list fences none of those: it may be a
-/// rehearsal that has picked up the list of the live cluster from the environment.
+/// An ancestor's node may also return at an expected address. A node that is not in its own list fences none
+/// of those: it may be a rehearsal that has picked up the list of the live cluster from the environment.
 pub(super) fn run(
     targets: Targets,
     guard: ClusterGuard,
@@ -170,8 +171,8 @@ impl Fencer {
         std::future::pending().await
     }
 
-    /// Continues after a success, because the node may crash before its marker is durable. Also continues while a member of the new
-    /// cluster has the address, because the old volume may be mounted there again.
+    /// Continues after a success, because the node may crash before its marker is durable. Also continues
+    /// while a member of the new cluster has the address, because the old volume may be mounted there again.
     async fn fence_one(&self, old: ClusterId, address: &str, path: &Path) {
         let mut reported = None;
         while tokio::fs::try_exists(path).await.unwrap_or(true) {
@@ -194,7 +195,8 @@ impl Fencer {
     }
 }
 
-/// Logs a reason that differs from the last one. An open port is a warning: the old node may be serving clients.
+/// Logs a reason that differs from the last one. An open port is a warning: the old node may be serving
+/// clients.
 async fn report(address: &str, reason: &str, last: &mut Option<String>) {
     // Certificate errors can contain the current time.
     let kind = reason.replace(|c: char| c.is_ascii_digit(), "");

@@ -1,5 +1,5 @@
-//! Rejects the calls of clients while another cluster may be serving them at the node's expected addresses, and once the node
-//! stays out of its cluster.
+//! Rejects the calls of clients while another cluster may be serving them at the node's expected addresses,
+//! and once the node stays out of its cluster.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -75,7 +75,8 @@ impl Gate {
         self.state.borrow().reason()
     }
 
-    /// Passes `request` on while the gate is open. Clients know that a call had no effect if it fails with `FAILED_PRECONDITION`.
+    /// Passes `request` on while the gate is open. Clients know that a call had no effect if it fails with
+    /// `FAILED_PRECONDITION`.
     pub(super) fn pass(
         &self,
         request: http::Request<Body>,

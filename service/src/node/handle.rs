@@ -100,11 +100,13 @@ impl<P: Service> NodeHandle<P> {
         self.0.frontend.request_bytes_max
     }
 
-    /// Wraps `service`, so that its requests count towards the node's [byte limit](super::NodeBuilder::request_bytes_max), and
-    /// followers proxy its `leader_only` methods for clients that cannot reach the leader.
+    /// Wraps `service`, so that its requests count towards the node's [byte
+    /// limit](super::NodeBuilder::request_bytes_max), and followers proxy its `leader_only` methods for
+    /// clients that cannot reach the leader.
     ///
-    /// A request counts until its extensions are dropped. A method with a stream of requests must release each with
-    /// [`RequestPermits::take`](crate::server::RequestPermits::take), or it blocks the node's other large requests.
+    /// A request counts until its extensions are dropped. A method with a stream of requests must release
+    /// each with [`RequestPermits::take`](crate::server::RequestPermits::take), or it blocks the node's other
+    /// large requests.
     pub fn manage<S>(&self, service: S, leader_only: &'static [&'static str]) -> Services
     where
         S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = !, Future: Send>,

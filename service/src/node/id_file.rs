@@ -36,7 +36,8 @@ pub(super) struct Claim {
     _lock: LockGuard<Option<File>>,
 }
 
-/// Finishes a pending retirement in the existing directory `dir`, and determines the node's id, unless it has a `fixed` one.
+/// Finishes a pending retirement in the existing directory `dir`, and determines the node's id, unless it has
+/// a `fixed` one.
 pub(super) fn claim(
     dir: &Path,
     fixed: Option<u64>,
@@ -73,7 +74,8 @@ fn lock(dir: &Path) -> Result<File> {
     }
 }
 
-/// `RandomState` has its seed from the operating system, so nodes that start from one image at one time differ.
+/// `RandomState` has its seed from the operating system, so nodes that start from one image at one time
+/// differ.
 pub(crate) fn generate() -> u64 {
     GENERATED.start + RandomState::new().hash_one(SystemTime::now()) % (GENERATED.end - GENERATED.start)
 }

@@ -44,11 +44,11 @@ pub(super) fn members_to_bootstrap(raft: &AnyRaft, address: &str, plan: &Plan) -
     Ok(None)
 }
 
-/// Initializes the cluster if this node has the lowest id of the initial members; the others wait for it. All nodes can
-/// therefore start with the same flags in any order, and only one writes the first entry.
+/// Initializes the cluster if this node has the lowest id of the initial members; the others wait for it. All
+/// nodes can therefore start with the same flags in any order, and only one writes the first entry.
 ///
-/// That node may also be empty because it has lost its disk. The others then report that they belong to a cluster, and
-/// nothing is initialized.
+/// That node may also be empty because it has lost its disk. The others then report that they belong to a
+/// cluster, and nothing is initialized.
 pub(super) async fn initialize<C: NodeTypes>(raft: &Raft<C>, list: &NodeList) -> Result<()> {
     match list.0.keys().next() {
         Some(lowest) if *lowest == raft.id() => {}

@@ -11,7 +11,8 @@ use super::{NodeHandle, Service, Types};
 
 pub(super) type LeaderTask<P> = Arc<dyn Fn(Leader<P>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The node of a [leader task](super::NodeBuilder::leader_task) during one term. It dereferences to its [`NodeHandle`].
+/// The node of a [leader task](super::NodeBuilder::leader_task) during one term. It dereferences to its
+/// [`NodeHandle`].
 pub struct Leader<P: Service> {
     node: NodeHandle<P>,
     term: Term,
@@ -23,7 +24,8 @@ impl<P: Service> Leader<P> {
         self.term
     }
 
-    /// Writes a command, unless this leadership has ended. A deposed leader's task therefore cannot change the state.
+    /// Writes a command, unless this leadership has ended. A deposed leader's task therefore cannot change
+    /// the state.
     ///
     /// # Errors
     ///
@@ -56,7 +58,8 @@ impl<P: Service> fmt::Debug for Leader<P> {
     }
 }
 
-/// Runs `task` once in each term that the node leads, and drops it when that leadership ends. Returns when the node stops.
+/// Runs `task` once in each term that the node leads, and drops it when that leadership ends. Returns when
+/// the node stops.
 pub(super) async fn run<P: Service>(node: NodeHandle<P>, task: LeaderTask<P>) {
     let mut events = node.raft().leadership();
     while let Some(event) = events.next().await {

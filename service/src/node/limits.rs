@@ -19,8 +19,8 @@ pub(super) struct Limits {
 impl Limits {
     pub(super) fn new(plan: &Plan) -> Result<Self> {
         let config = &plan.config;
-        // Twice the command limit, so that an oversized command gets an error with both sizes instead of a transport
-        // error.
+        // Twice the command limit, so that an oversized command gets an error with both sizes instead of a
+        // transport error.
         let request_max = config.command_bytes_max.saturating_mul(2).saturating_add(1 << 20);
         if plan.request_bytes < request_max.saturating_mul(2) {
             return Err(Failure::usage(format!(

@@ -32,8 +32,9 @@ pub(super) async fn check_listed(raft: &AnyRaft, address: &str, plan: &Plan) -> 
     )))
 }
 
-/// Gives up leadership while the membership has another address than `address`, unless that is another name of this node. The
-/// other members would send all clients there, including the operator who wants to correct it.
+/// Gives up leadership while the membership has another address than `address`, unless that is another name
+/// of this node. The other members would send all clients there, including the operator who wants to correct
+/// it.
 pub(super) fn watch(raft: AnyRaft, address: String, plan: &Plan) -> impl Future<Output = ()> + use<> {
     let options = ClientOptions { tls: plan.tls.clone(), ..ClientOptions::default() };
     let admin = Admin::from(Connection::new(plan.profile, Vec::new(), options));

@@ -1,4 +1,5 @@
-//! Keeps a node with a required cluster id from running on another cluster's directory, and from being added to one.
+//! Keeps a node with a required cluster id from running on another cluster's directory, and from being added
+//! to one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -29,10 +30,11 @@ pub(super) fn log(plan: &Plan) {
     }
 }
 
-/// Tokio's runtime, which runs no task of a pinned node until [`admit`](Self::admit) has checked its directory.
+/// Tokio's runtime, which runs no task of a pinned node until [`admit`](Self::admit) has checked its
+/// directory.
 ///
-/// Only Raft's start reads the membership, and a store may be loaded only once. If its tasks ran meanwhile, a sole
-/// voter would elect itself, and append to the other cluster's log.
+/// Only Raft's start reads the membership, and a store may be loaded only once. If its tasks ran meanwhile, a
+/// sole voter would elect itself, and append to the other cluster's log.
 #[derive(Clone)]
 pub(super) struct HeldRuntime(Arc<Mutex<Option<Tasks>>>);
 
@@ -92,8 +94,9 @@ impl AsyncRuntime for HeldRuntime {
     }
 }
 
-/// Delivers the messages of peers. Until a pinned node is a member, it gets only those of its cluster, so that neither a
-/// bootstrap nor another cluster's `member add` can include it. Raft itself rejects other clusters at a member.
+/// Delivers the messages of peers. Until a pinned node is a member, it gets only those of its cluster, so
+/// that neither a bootstrap nor another cluster's `member add` can include it. Raft itself rejects other
+/// clusters at a member.
 pub(super) struct PinnedReceiver<C: NodeTypes> {
     raft: Raft<C>,
     guard: ClusterGuard,

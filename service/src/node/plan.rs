@@ -23,10 +23,12 @@ pub(crate) const CLIENT_CONNECTIONS: u64 = 1000;
 pub(crate) const REQUEST_BYTES: u64 = 256 << 20;
 const COMPARE_INTERVAL_MS: u64 = 3_600_000;
 
-/// An empty file that exists while a node creates its stores. It shows that the directory was accepted, whatever else is in it.
+/// An empty file that exists while a node creates its stores. It shows that the directory was accepted,
+/// whatever else is in it.
 pub(crate) const FIRST_START: &str = "first-start";
 
-/// What a directory without a store may have: the node's own files, and what a first start leaves that does not write [`FIRST_START`].
+/// What a directory without a store may have: the node's own files, and what a first start leaves that does
+/// not write [`FIRST_START`].
 const FIRST_FILES: &[&str] = &[
     "state.redb.new",
     fencing::TARGETS,
@@ -75,9 +77,11 @@ pub(crate) struct Plan {
     pub(crate) forbids_bootstrap: bool,
     pub(crate) bootstraps_at_once: bool,
     pub(crate) required_cluster: Option<ClusterId>,
-    /// Where a restored sole voter without a list looks for other restores of the same cluster. Its start sets them.
+    /// Where a restored sole voter without a list looks for other restores of the same cluster. Its start
+    /// sets them.
     pub(super) sibling_addresses: Vec<String>,
-    /// That of its autopilot, or 0. Without autopilot, a leader makes a voter of each joining node that replaces no member.
+    /// That of its autopilot, or 0. Without autopilot, a leader makes a voter of each joining node that
+    /// replaces no member.
     pub(crate) voters_target: u64,
     pub(super) peer_via: NodeList,
     pub(super) config: Config,
@@ -167,13 +171,15 @@ impl Plan {
         config
     }
 
-    /// The TLS settings towards peers. A certificate cannot name a generated id, and with expected addresses any peer may have one.
+    /// The TLS settings towards peers. A certificate cannot name a generated id, and with expected addresses
+    /// any peer may have one.
     pub(super) fn peer_tls(&self) -> Option<Tls> {
         let has_fixed_ids = self.id.is_some() && !matches!(self.origin, Origin::Peers(_));
         self.tls.clone().map(|tls| if has_fixed_ids { tls } else { tls::with_shared_node_identity(tls) })
     }
 
-    /// Whether admin calls need an admin certificate. While the node accepts plaintext, any caller could act as a node instead.
+    /// Whether admin calls need an admin certificate. While the node accepts plaintext, any caller could act
+    /// as a node instead.
     pub(super) fn restricts_administration(&self) -> bool {
         !self.clients_administer && self.tls.as_ref().is_some_and(|tls| !tls::is_optional(tls))
     }
@@ -234,7 +240,8 @@ impl Plan {
         Ok(())
     }
 
-    /// The addresses that have a priority, but are not among the `members`, or those that an empty node expects.
+    /// The addresses that have a priority, but are not among the `members`, or those that an empty node
+    /// expects.
     pub(super) fn unknown_priorities(&self, members: &BTreeMap<u64, String>) -> Vec<&String> {
         let mut known = Vec::from_iter(members.values());
         match &self.origin {

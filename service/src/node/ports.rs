@@ -119,10 +119,11 @@ pub(super) fn network<C: NodeTypes, K: EntryCodec<C>>(
     Ok(network.with_resolver(move |peer, _| overridden(&overrides, peer)))
 }
 
-/// Stops dialling a removed peer once another member has its address. The transport retries a failed peer indefinitely, and that
-/// member would log and count each call as rejected.
+/// Stops dialling a removed peer once another member has its address. The transport retries a failed peer
+/// indefinitely, and that member would log and count each call as rejected.
 ///
-/// For the same reason, a joining node dials only its leader: it may be replaying the memberships of a cluster from before a recovery.
+/// For the same reason, a joining node dials only its leader: it may be replaying the memberships of a
+/// cluster from before a recovery.
 pub(super) fn skip_replaced_peers<C: NodeTypes, K: EntryCodec<C>>(
     network: GrpcNetwork<C, K>,
     plan: &Plan,

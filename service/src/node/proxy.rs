@@ -1,7 +1,7 @@
 //! Proxies calls for clients that cannot reach the leader, for example through a port-forward.
 //!
-//! The library's write forwarding is not used: it would bypass the leader's checks of disk space and request bytes, and
-//! does not cover status or waiting for a learner.
+//! The library's write forwarding is not used: it would bypass the leader's checks of disk space and request
+//! bytes, and does not cover status or waiting for a learner.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -118,7 +118,8 @@ impl Upstream {
         })
     }
 
-    /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one hop at most.
+    /// The member to forward `request` to, if any. Removes the forwarding metadata, so a request takes one
+    /// hop at most.
     fn route(&self, request: &mut http::Request<Body>, leader_only: &[&str]) -> Option<(u64, String)> {
         let wanted = request.headers_mut().remove(FORWARD_KEY)?;
         let metrics = self.raft.latest_metrics();

@@ -1,8 +1,9 @@
 //! Sets the data of a former member aside, so that the node can start again with empty stores.
 //!
-//! Creating `retired/CLUSTER_ID.incomplete` commits the decision. The next start moves the data there, also after a crash, and renames
-//! it to `retired/CLUSTER_ID`. That replaces an earlier copy of the same cluster, whose leader has just responded. The copy of
-//! another cluster may be its last, and stays. So do the operator's files.
+//! Creating `retired/CLUSTER_ID.incomplete` commits the decision. The next start moves the data there, also
+//! after a crash, and renames it to `retired/CLUSTER_ID`. That replaces an earlier copy of the same cluster,
+//! whose leader has just responded. The copy of another cluster may be its last, and stays. So do the
+//! operator's files.
 
 mod own_files;
 
@@ -56,7 +57,8 @@ pub(super) fn abandoned(data_dir: &Path) -> Result<Vec<String>> {
     names(data_dir, ABANDONED)
 }
 
-/// Moves the data, if that is pending. The caller holds the directory's lock. `store_files` is [`Store::FILES`](crate::Store::FILES).
+/// Moves the data, if that is pending. The caller holds the directory's lock. `store_files` is
+/// [`Store::FILES`](crate::Store::FILES).
 pub(super) fn finish(data_dir: &Path, store_files: Option<&'static [&'static str]>) -> Result<()> {
     for name in names(data_dir, INCOMPLETE)? {
         let retired = data_dir.join(DIRECTORY);

@@ -110,8 +110,8 @@ fn check_markers(plan: &Plan) -> Result<()> {
     discovery::check_no_conflict(&plan.data_dir)
 }
 
-/// A restored node must not open its ports before its check, which needs the membership. Any other node opens them
-/// first, so that a second start of it fails before it reads the stores.
+/// A restored node must not open its ports before its check, which needs the membership. Any other node opens
+/// them first, so that a second start of it fails before it reads the stores.
 fn is_restored(plan: &Plan, targets: &fencing::Targets) -> Result<bool> {
     Ok(!targets.nodes.is_empty() || CheckFile::load(&plan.data_dir)?.is_some())
 }

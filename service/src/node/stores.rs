@@ -25,7 +25,8 @@ pub(super) enum Stores<S: Store> {
 }
 
 impl<S: Store> Stores<S> {
-    /// A task that fails when files are lost that Raft would not miss while the node is idle. Other stores stop Raft themselves.
+    /// A task that fails when files are lost that Raft would not miss while the node is idle. Other stores
+    /// stop Raft themselves.
     pub(super) fn watch(&self) -> BoxFuture<'static, Result<()>> {
         match self {
             Self::Full(..) => pending().boxed(),

@@ -1,4 +1,5 @@
-//! The stores of a witness. They are in a subdirectory, where no full replica and no recovery can mistake them for its own.
+//! The stores of a witness. They are in a subdirectory, where no full replica and no recovery can mistake
+//! them for its own.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -84,7 +85,8 @@ pub(crate) fn wal_options(options: &StoreOptions) -> WalOptions {
     options.wal(WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::default() })
 }
 
-/// Opens or creates the stores. The services of a node need a reader, so it also takes one from an empty `store`, which it deletes.
+/// Opens or creates the stores. The services of a node need a reader, so it also takes one from an empty
+/// `store`, which it deletes.
 pub(super) fn open<S: Store>(
     store: &S,
     dir: &Path,

@@ -9,7 +9,8 @@ use crate::server::AnyRaft;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Retries until the current membership has `zone` for this node. An operator's later change stands until the node restarts.
+/// Retries until the current membership has `zone` for this node. An operator's later change stands until the
+/// node restarts.
 pub(super) fn record(raft: AnyRaft, zone: String, plan: &Plan) -> impl Future<Output = ()> + use<> {
     let (profile, options) =
         (plan.profile, ClientOptions { tls: plan.tls.clone(), ..ClientOptions::default() });

@@ -14,8 +14,8 @@ use crate::{BoxError, NodeTypes};
 
 /// A state that [`Outgrown`](super::Outgrown) can convert to [`Redb`].
 pub trait ToRedb: State {
-    /// Writes this state into the empty tables of the new application. It must be deterministic, write nothing for the default
-    /// state, and have no other effects.
+    /// Writes this state into the empty tables of the new application. It must be deterministic, write
+    /// nothing for the default state, and have no other effects.
     ///
     /// # Errors
     ///

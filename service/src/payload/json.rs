@@ -1,7 +1,7 @@
 //! Decodes JSON without losing a field or a digit.
 //!
-//! The MessagePack decoder finds dropped fields, so the text is converted for it. No step builds a `serde_json::Value`, which takes
-//! up to 70 times the size of its text and rounds wide integers.
+//! The MessagePack decoder finds dropped fields, so the text is converted for it. No step builds a
+//! `serde_json::Value`, which takes up to 70 times the size of its text and rounds wide integers.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +54,8 @@ fn check_wide_integers(
     }
 }
 
-/// `token`, if it is an integer beyond 64 bits that no float prints as. JavaScript prints 1e20 with all its zeros.
+/// `token`, if it is an integer beyond 64 bits that no float prints as. JavaScript prints 1e20 with all its
+/// zeros.
 fn inexact_wide_integer(token: &[u8]) -> Option<&str> {
     let is_integer =
         LONG_NUMBER_BYTES <= token.len() && token.iter().all(|byte| byte.is_ascii_digit() || *byte == b'-');

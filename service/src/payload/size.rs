@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-/// A lower bound of a value's size in a compact encoding: the bytes of its strings, four for a float, and one for anything else.
+/// A lower bound of a value's size in a compact encoding: the bytes of its strings, four for a float, and one
+/// for anything else.
 pub(super) struct LeastBytes(pub(super) u64);
 
 impl<'de> Deserialize<'de> for LeastBytes {

@@ -1,4 +1,5 @@
-//! Converts JSON to another serde format and back. Numbers pass as their text, in byte strings, and so lose no digit.
+//! Converts JSON to another serde format and back. Numbers pass as their text, in byte strings, and so lose
+//! no digit.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -12,9 +13,11 @@ use serde::{Deserializer, Serialize, Serializer, de, ser};
 /// A shorter integer fits 64 bits.
 pub(super) const LONG_NUMBER_BYTES: usize = 20;
 
-/// JSON that can be serialized once, unless an object has a duplicate key: a map would silently keep only its last value.
+/// JSON that can be serialized once, unless an object has a duplicate key: a map would silently keep only its
+/// last value.
 ///
-/// `serde_json` gives a visitor no number's text. But it does not buffer a reader, so that text ends where it has stopped reading.
+/// `serde_json` gives a visitor no number's text. But it does not buffer a reader, so that text ends where it
+/// has stopped reading.
 pub(super) struct Text<'a> {
     json: &'a [u8],
     bytes_read: Cell<usize>,
@@ -42,7 +45,8 @@ impl<'a> Text<'a> {
         number
     }
 
-    /// The key that `serde_json` has just read. It is borrowed if possible, because an object may have a million.
+    /// The key that `serde_json` has just read. It is borrowed if possible, because an object may have a
+    /// million.
     fn key(&self, key: String) -> Cow<'a, [u8]> {
         let before_quote = &self.json[..self.bytes_read.get() - 1];
         match before_quote.strip_suffix(key.as_bytes()) {

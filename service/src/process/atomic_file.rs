@@ -42,7 +42,8 @@ impl AtomicFile {
             .rand_bytes(RANDOM_CHARS)
             .suffix(SUFFIX)
             .make_in(directory, |path| files::private().create_new(true).open(path))?;
-        // On Windows the lock would block readers of `path`. Without locks, `remove_abandoned` removes nothing.
+        // On Windows the lock would block readers of `path`. Without locks, `remove_abandoned` removes
+        // nothing.
         if cfg!(unix) {
             let _ = temporary.as_file().try_lock();
         }
@@ -55,7 +56,8 @@ impl AtomicFile {
         self.temporary.path()
     }
 
-    /// Durably replaces the target. A target that is itself a mount point is overwritten in place, which is not atomic.
+    /// Durably replaces the target. A target that is itself a mount point is overwritten in place, which is
+    /// not atomic.
     ///
     /// # Errors
     ///
@@ -98,7 +100,8 @@ impl Drop for AtomicFile {
     }
 }
 
-/// These links look like regular files if the descriptor is redirected to one, and a rename would replace the link.
+/// These links look like regular files if the descriptor is redirected to one, and a rename would replace the
+/// link.
 pub fn is_descriptor(path: &Path) -> bool {
     let is_named = |path: &Path| {
         ["/dev/stdin", "/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"]

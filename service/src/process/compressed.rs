@@ -74,7 +74,8 @@ fn open(path: &Path) -> io::Result<(Vec<u8>, impl Read + use<>)> {
     Ok((start.clone(), io::Cursor::new(start).chain(file)))
 }
 
-/// Whether this is the magic number of a frame, or of a skippable frame, with which `pzstd` begins (RFC 8878, section 3.1).
+/// Whether this is the magic number of a frame, or of a skippable frame, with which `pzstd` begins (RFC 8878,
+/// section 3.1).
 fn is_zstd(start: &[u8]) -> bool {
     matches!(start, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18])
 }

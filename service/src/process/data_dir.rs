@@ -7,16 +7,19 @@ use super::atomic_file::is_temporary;
 use super::new_directory::LOST_AND_FOUND;
 use super::outcome::{Failure, Result};
 
-/// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for each ancestor.
+/// In the data directories of a restored or recovered cluster: lines `CLUSTER_ID ADDRESS`, at least one for
+/// each ancestor.
 pub(crate) const FENCE_TARGETS: &str = "fence-targets";
 /// In those directories too, unless the node may replace a cluster that still serves.
 pub(crate) const FENCE_CHECK: &str = "fence-check";
 
-/// Checks a directory without a store before a server creates one there. `own` names what an interrupted first start can leave.
+/// Checks a directory without a store before a server creates one there. `own` names what an interrupted
+/// first start can leave.
 ///
 /// # Errors
 ///
-/// It cannot be read, or has other entries. It may be the parent of the intended directory, and the server would start empty.
+/// It cannot be read, or has other entries. It may be the parent of the intended directory, and the server
+/// would start empty.
 pub fn check_unused(dir: &Path, own: &[&str]) -> Result<()> {
     let unreadable = |error| Failure::refused(format!("cannot read {}: {error}", dir.display()));
     let entries = match fs::read_dir(dir) {

@@ -1,4 +1,5 @@
-//! Keeps the lease promises of a release before 0.2.0, which recorded their length in the file `lease-promise` instead of the hard state.
+//! Keeps the lease promises of a release before 0.2.0, which recorded their length in the file
+//! `lease-promise` instead of the hard state.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +22,8 @@ const FORMAT: NumberFile = NumberFile {
 
 /// Waits until the promises in the file have expired, if there is one, and deletes it.
 ///
-/// Call it before Raft starts, and after the stores in `dir` are open: their lock shows that the previous process has ended.
+/// Call it before Raft starts, and after the stores in `dir` are open: their lock shows that the previous
+/// process has ended.
 ///
 /// # Errors
 ///

@@ -18,7 +18,8 @@ use super::stderr::LogWriter;
 /// The filter of this process.
 static FILTER: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
 
-/// Starts logging. A thread writes the lines; while standard error is blocked, those beyond 1 MiB are dropped and counted.
+/// Starts logging. A thread writes the lines; while standard error is blocked, those beyond 1 MiB are dropped
+/// and counted.
 pub fn start(filter: Targets) {
     let (filter, handle) = reload::Layer::new(filter);
     // A process starts logging only once.
@@ -31,8 +32,9 @@ pub fn start(filter: Targets) {
         .init();
 }
 
-/// Appends `event=NAME` to the line of a named event, so that operators can search for the names in the documentation.
-/// Escapes control characters, so that a peer's text can neither steer a terminal nor forge a line.
+/// Appends `event=NAME` to the line of a named event, so that operators can search for the names in the
+/// documentation. Escapes control characters, so that a peer's text can neither steer a terminal nor forge a
+/// line.
 struct WithName(Format);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N>

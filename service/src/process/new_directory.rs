@@ -1,8 +1,9 @@
 //! Fills a new data directory completely or not at all.
 //!
-//! The directory may be a mount point, which cannot be renamed and whose parent may be read-only. So its content is built in a
-//! subdirectory. Renaming that subdirectory commits; its entries are then moved up, which [`check_complete`] resumes after a crash.
-//! A repeated attempt moves them back instead, and starts over.
+//! The directory may be a mount point, which cannot be renamed and whose parent may be read-only. So its
+//! content is built in a subdirectory. Renaming that subdirectory commits; its entries are then moved up,
+//! which [`check_complete`] resumes after a crash. A repeated attempt moves them back instead, and starts
+//! over.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -14,7 +15,8 @@ use super::outcome::{Failure, Result};
 
 const INCOMPLETE: &str = "restore.incomplete";
 const COMPLETE: &str = "restore.complete";
-/// In the subdirectory: the names of its other entries, one on each line. It is removed once all of them have moved up.
+/// In the subdirectory: the names of its other entries, one on each line. It is removed once all of them have
+/// moved up.
 const NAMES: &str = "restore.names";
 /// What a new ext4 volume contains.
 pub const LOST_AND_FOUND: &str = "lost+found";
@@ -25,7 +27,8 @@ pub struct NewDirectory {
     target: PathBuf,
     staging: PathBuf,
     has_created_target: bool,
-    /// If not, it is that of an interrupted attempt. It then stays, so that no node takes the directory for a new one.
+    /// If not, it is that of an interrupted attempt. It then stays, so that no node takes the directory for a
+    /// new one.
     has_created_staging: bool,
     _lock: LockGuard<Option<File>>,
 }
@@ -76,7 +79,8 @@ impl NewDirectory {
         &self.staging
     }
 
-    /// Durably copies those of the files and directories `names` that exist in `from`. The copies are private.
+    /// Durably copies those of the files and directories `names` that exist in `from`. The copies are
+    /// private.
     ///
     /// # Errors
     ///
@@ -156,11 +160,13 @@ impl Drop for NewDirectory {
     }
 }
 
-/// Call this before opening the stores in `data_dir`. It finishes a restore that was interrupted after its commit.
+/// Call this before opening the stores in `data_dir`. It finishes a restore that was interrupted after its
+/// commit.
 ///
 /// # Errors
 ///
-/// A restore is running, or was interrupted before its commit. The directory would otherwise look like that of a new node.
+/// A restore is running, or was interrupted before its commit. The directory would otherwise look like that
+/// of a new node.
 pub fn check_complete(data_dir: &Path) -> Result<()> {
     let dir = data_dir.display();
     if data_dir.join(INCOMPLETE).exists() {

@@ -1,11 +1,12 @@
 //! The limit on open files.
 
-/// File descriptors reserved for the log, state, snapshots and peers. A node stops if its log cannot open the next
-/// segment.
+/// File descriptors reserved for the log, state, snapshots and peers. A node stops if its log cannot open the
+/// next segment.
 #[cfg(unix)]
 const RESERVED_FILES: u64 = 256;
 
-/// Raises the process's limit on open files, and lowers `wanted` until client connections leave enough for the stores.
+/// Raises the process's limit on open files, and lowers `wanted` until client connections leave enough for
+/// the stores.
 pub fn client_connections_max(wanted: u64) -> u64 {
     let Some(files) = left_for_clients().filter(|files| *files < wanted) else { return wanted };
     tracing::warn!(
@@ -14,8 +15,8 @@ pub fn client_connections_max(wanted: u64) -> u64 {
     files
 }
 
-/// Raises the soft limit to the hard one, and returns how many descriptors client connections may use. `None` for no
-/// limit.
+/// Raises the soft limit to the hard one, and returns how many descriptors client connections may use. `None`
+/// for no limit.
 #[cfg(unix)]
 fn left_for_clients() -> Option<u64> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

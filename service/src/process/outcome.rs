@@ -42,8 +42,8 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// The code for a port that cannot be bound. At boot a name may not resolve yet, or an address may not be assigned yet, so the
-    /// supervisor should retry.
+    /// The code for a port that cannot be bound. At boot a name may not resolve yet, or an address may not be
+    /// assigned yet, so the supervisor should retry.
     pub(crate) fn of_listening(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied => Self::Refused,
@@ -106,7 +106,8 @@ impl From<BindError> for Failure {
     }
 }
 
-/// Whether a write to standard output succeeded. Returns `false` if the reader has closed the pipe, as `head` does.
+/// Whether a write to standard output succeeded. Returns `false` if the reader has closed the pipe, as `head`
+/// does.
 ///
 /// # Errors
 ///
@@ -119,8 +120,8 @@ pub fn unless_closed(written: io::Result<()>) -> Result<bool> {
     }
 }
 
-/// Writes a line to standard output. A closed pipe discards it: the command continues, and its exit code reports its work.
-/// On a terminal, control characters other than tabs and newlines are escaped.
+/// Writes a line to standard output. A closed pipe discards it: the command continues, and its exit code
+/// reports its work. On a terminal, control characters other than tabs and newlines are escaped.
 ///
 /// # Errors
 ///
@@ -131,7 +132,8 @@ pub fn write_line(line: fmt::Arguments<'_>) -> Result<()> {
     unless_closed(written).map(drop)
 }
 
-/// Escapes the control characters of a message, which may quote input, so that a terminal does not interpret them.
+/// Escapes the control characters of a message, which may quote input, so that a terminal does not interpret
+/// them.
 pub fn printable(message: &str) -> String {
     let mut text = String::with_capacity(message.len());
     for c in message.chars() {

@@ -15,7 +15,8 @@ use super::{logging, signals, stderr};
 
 static NAME: OnceLock<String> = OnceLock::new();
 
-/// Runs `command` with private files, signal handlers and a log, and prints its error after `name`. Call it once per process.
+/// Runs `command` with private files, signal handlers and a log, and prints its error after `name`. Call it
+/// once per process.
 pub fn run(
     name: &str,
     log_filter: &str,
@@ -47,8 +48,9 @@ pub fn run(
 /// The threads cannot be started.
 pub fn runtime(threads: Option<usize>) -> io::Result<Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    // One thread runs tasks in the order of their wake-ups, so a connection writes all ready responses at once. On two cores, a
-    // second thread costs more in wake-ups, and takes more from the disk's threads, than it gains.
+    // One thread runs tasks in the order of their wake-ups, so a connection writes all ready responses at
+    // once. On two cores, a second thread costs more in wake-ups, and takes more from the disk's threads,
+    // than it gains.
     match threads.unwrap_or(if cores <= 2 { 1 } else { cores }) {
         0 | 1 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),

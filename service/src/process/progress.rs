@@ -11,8 +11,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns the cursor to the start of the line, and clears it.
 const CLEAR: &str = "\r\x1b[K";
 
-/// A line on standard error that is redrawn in place, and cleared at the end. Clones share it. It is drawn only if
-/// standard error is a terminal.
+/// A line on standard error that is redrawn in place, and cleared at the end. Clones share it. It is drawn
+/// only if standard error is a terminal.
 #[derive(Clone, Debug)]
 pub struct Progress(Option<Arc<Mutex<Option<Line>>>>);
 
@@ -36,7 +36,8 @@ impl Progress {
         Self(io::stderr().is_terminal().then(|| Arc::new(Mutex::new(Some(line())))))
     }
 
-    /// Shows `activity` and the elapsed time until `work` ends. A thread redraws the line, so `work` may block.
+    /// Shows `activity` and the elapsed time until `work` ends. A thread redraws the line, so `work` may
+    /// block.
     pub async fn during<T>(activity: &str, work: impl AsyncFnOnce(&Self) -> T) -> T {
         let progress = Self::begin(activity);
         let result = work(&progress).await;

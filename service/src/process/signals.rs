@@ -1,4 +1,5 @@
-//! Signals. The kernel discards SIGTERM and SIGINT for PID 1 unless it has handlers, so every command installs some.
+//! Signals. The kernel discards SIGTERM and SIGINT for PID 1 unless it has handlers, so every command
+//! installs some.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,8 +18,8 @@ static TEMPORARY_FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// The signals that ask a server for a graceful stop. On Windows, Ctrl-C.
 ///
-/// If the process still runs 15 s after the first signal, it exits with code 6, whichever thread hangs. A second signal makes it exit
-/// at once, with code 1.
+/// If the process still runs 15 s after the first signal, it exits with code 6, whichever thread hangs. A
+/// second signal makes it exit at once, with code 1.
 ///
 /// The server ignores SIGHUP. Hooks send it to all nodes at once after they rotate logs or certificates, and
 /// systemd does not restart a service that has died of it.
@@ -52,7 +53,8 @@ impl Signals {
         }
     }
 
-    /// Bounds a shutdown that `failure` has caused: the process exits with it after 15 s, or at the next signal.
+    /// Bounds a shutdown that `failure` has caused: the process exits with it after 15 s, or at the next
+    /// signal.
     pub fn limit_shutdown(&self, failure: &Failure) {
         self.shutdown_limiter()(failure);
     }
@@ -136,7 +138,8 @@ pub(crate) fn temporary_files() -> MutexGuard<'static, Vec<PathBuf>> {
     TEMPORARY_FILES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Ends the process at a signal, unless the command handles signals itself. Uses a thread, because the command may be blocked on a pipe.
+/// Ends the process at a signal, unless the command handles signals itself. Uses a thread, because the
+/// command may be blocked on a pipe.
 #[cfg(unix)]
 pub(crate) fn exit_on_signal() -> io::Result<()> {
     use signal_hook::consts::{SIGINT, SIGTERM};

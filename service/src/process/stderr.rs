@@ -23,8 +23,8 @@ struct Queue {
     is_writing: bool,
 }
 
-/// Queues a message, even if the queue is full. [`program::run`](super::program::run) flushes it before the process
-/// exits. Control characters other than tabs and newlines are escaped.
+/// Queues a message, even if the queue is full. [`program::run`](super::program::run) flushes it before the
+/// process exits. Control characters other than tabs and newlines are escaped.
 pub fn line(text: impl Display) {
     push(format!("{}\n", inert(text)).as_bytes(), usize::MAX);
 }

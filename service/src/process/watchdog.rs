@@ -1,4 +1,5 @@
-//! Ends a server whose shutdown hangs. It has its own thread and runtime, because a stalled store can block all of the server's.
+//! Ends a server whose shutdown hangs. It has its own thread and runtime, because a stalled store can block
+//! all of the server's.
 
 use std::io;
 use std::time::Duration;
@@ -14,8 +15,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Starts the watchdog, which runs until the process exits. A signal or one of `failures` starts its timer.
 ///
-/// The server learns of the first signal from `forward`. With a listener of its own it could report its shutdown before the watchdog
-/// has run, which would then take two signals for one.
+/// The server learns of the first signal from `forward`. With a listener of its own it could report its
+/// shutdown before the watchdog has run, which would then take two signals for one.
 pub(crate) fn start(
     forward: mpsc::Sender<&'static str>,
     failures: mpsc::Receiver<Failure>,

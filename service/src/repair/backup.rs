@@ -56,7 +56,8 @@ pub struct BackupInfo {
 }
 
 impl<S: Store> BackupFile<S> {
-    /// Opens a backup of `program`, and verifies all its checksums. A compressed backup is expanded into the temporary directory.
+    /// Opens a backup of `program`, and verifies all its checksums. A compressed backup is expanded into the
+    /// temporary directory.
     ///
     /// # Errors
     ///
@@ -94,12 +95,13 @@ impl<S: Store> BackupFile<S> {
         Ok(Self { info, content, expanded })
     }
 
-    /// Saves the result of [`Admin::backup`](crate::Admin::backup) as `path`. It replaces only an empty file or a backup of
-    /// the same cluster, and only once it is complete, verified and durable.
+    /// Saves the result of [`Admin::backup`](crate::Admin::backup) as `path`. It replaces only an empty file
+    /// or a backup of the same cluster, and only once it is complete, verified and durable.
     ///
     /// # Errors
     ///
-    /// The transfer breaks, the backup is not one of `program`, or the file cannot be written or must not be replaced.
+    /// The transfer breaks, the backup is not one of `program`, or the file cannot be written or must not be
+    /// replaced.
     pub async fn download(
         parts: BackupParts,
         path: &Path,
@@ -109,7 +111,8 @@ impl<S: Store> BackupFile<S> {
         Self::save(parts, path, program, progress, false).await
     }
 
-    /// As [`download`](Self::download), but compresses the verified backup with zstd. It needs space for both forms meanwhile.
+    /// As [`download`](Self::download), but compresses the verified backup with zstd. It needs space for both
+    /// forms meanwhile.
     ///
     /// # Errors
     ///

@@ -107,7 +107,8 @@ impl<'a> Source<'a> {
 
     /// Fails if a file has changed since [`open`](Self::open): the copy could then be inconsistent.
     ///
-    /// Returns whether the log has lost its newest segments and is otherwise intact. Its copy then opens, like that of a lagging node.
+    /// Returns whether the log has lost its newest segments and is otherwise intact. Its copy then opens,
+    /// like that of a lagging node.
     pub(super) fn copy_to(&self, new: &NewDirectory, progress: &Progress) -> Result<bool> {
         let bytes: u64 = self.listing.values().map(|(bytes, _)| bytes).sum();
         progress.describe(format_args!("copying {} MiB from {}", bytes >> 20, self.dir.display()));

@@ -29,26 +29,27 @@ pub struct Survey<C: NodeTypes> {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Choice<'a, C: NodeTypes> {
-    /// The survivor that is the most up-to-date once the witnesses are replayed. If no full replica has data, it is a witness that has
-    /// purged nothing.
+    /// The survivor that is the most up-to-date once the witnesses are replayed. If no full replica has data,
+    /// it is a witness that has purged nothing.
     pub survivor: &'a Survivor<C>,
     /// The last entry that recovery keeps, from the survivor or a witness.
     pub last: LogId,
-    /// A witness with later entries, which recovery cannot use, because the witness has purged earlier ones that no survivor has.
-    /// **Acknowledged writes are then lost.**
+    /// A witness with later entries, which recovery cannot use, because the witness has purged earlier ones
+    /// that no survivor has. **Acknowledged writes are then lost.**
     pub beyond_gap: Option<&'a Survivor<C>>,
     /// No acknowledged write up to this index is missing. Later ones may be.
     pub complete_upto: Index,
 }
 
 impl<C: NodeTypes> Survey<C> {
-    /// Inspects `dirs` without changing them. A store that cannot be [inspected in place](Store::inspect) is copied into the target's
-    /// directory, one at a time, and the copy is removed. So is a witness, and each store on which it tries that witness's log.
+    /// Inspects `dirs` without changing them. A store that cannot be [inspected in place](Store::inspect) is
+    /// copied into the target's directory, one at a time, and the copy is removed. So is a witness, and each
+    /// store on which it tries that witness's log.
     ///
     /// # Errors
     ///
-    /// A directory is in use, unreadable or of another format. It may hold the latest writes, so it is not skipped. Or
-    /// only some have stopped for a conflict of histories, so that no directory has all writes.
+    /// A directory is in use, unreadable or of another format. It may hold the latest writes, so it is not
+    /// skipped. Or only some have stopped for a conflict of histories, so that no directory has all writes.
     pub async fn take<S: Store<Types = C>>(store: &S, dirs: &[PathBuf], target: &Target) -> Result<Self> {
         data_dir::check_outside(&target.data_dir, dirs)?;
         if let Some(dir) = dirs.iter().find(|dir| has_conflict(dir))
@@ -93,8 +94,8 @@ impl<C: NodeTypes> Survey<C> {
         &self.inspections
     }
 
-    /// The most up-to-date survivor; see [`latest_log`](openconsensus::latest_log). In a tie, it prefers one whose log is intact.
-    /// `None` if none has data.
+    /// The most up-to-date survivor; see [`latest_log`](openconsensus::latest_log). In a tie, it prefers one
+    /// whose log is intact. `None` if none has data.
     ///
     /// # Errors
     ///
@@ -114,7 +115,8 @@ impl<C: NodeTypes> Survey<C> {
     }
 }
 
-/// If the log in `dir` has only lost its newest segments, prefers the rest of it to the state alone, provided that it reaches further.
+/// If the log in `dir` has only lost its newest segments, prefers the rest of it to the state alone, provided
+/// that it reaches further.
 async fn with_remaining_log<S: Store>(
     store: &S,
     dir: &Path,
@@ -197,7 +199,8 @@ async fn inspect_copy<S: Store>(store: &S, dir: &Path, target: &Target) -> Resul
     Ok(Inspection::Usable(survivor))
 }
 
-/// Returns [`Survivor::log`], and the applied membership followed by all later ones, committed or not. Closes the store.
+/// Returns [`Survivor::log`], and the applied membership followed by all later ones, committed or not. Closes
+/// the store.
 pub(super) async fn read<S: Store>(
     (mut log, state, _): Opened<S>,
 ) -> Result<(LogState<S::Types>, Vec<Membership<S::Types>>)> {
@@ -212,7 +215,8 @@ pub(super) async fn read_loaded<C: NodeTypes>(
     mut state: impl RaftStateMachine<C>,
 ) -> Result<(LogState<C>, Vec<Membership<C>>)> {
     let mut applied = state.applied_state().await?;
-    // A volatile state starts empty. An unreadable snapshot matters only if recovery needs it, which then reports it.
+    // A volatile state starts empty. An unreadable snapshot matters only if recovery needs it, which then
+    // reports it.
     if let Ok(Some(snapshot)) = state.current_snapshot().await
         && applied.last_applied.index < snapshot.meta.last.index
     {

@@ -32,7 +32,8 @@ pub(super) async fn inspect<S: Store>(dir: &Path, target: &Target) -> Result<Ins
     Survivor::new(dir, identity, cluster_id, stored, None).map(Inspection::Witness).map_err(Failure::refused)
 }
 
-/// Finds out, on a copy of each survivor, which witnesses continue its log. If no full replica has data, a witness is the survivor.
+/// Finds out, on a copy of each survivor, which witnesses continue its log. If no full replica has data, a
+/// witness is the survivor.
 pub(super) async fn plan<S: Store>(
     store: &S,
     inspections: &mut [Inspection<S::Types>],

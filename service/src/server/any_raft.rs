@@ -1,7 +1,8 @@
 //! `AnyRaft`: a node's handle without the application's types.
 //!
-//! Generic code is compiled again in each application, after each edit. So is an `async fn` that generic code awaits, unless a
-//! function that is not generic has boxed it. Code that handles no command therefore takes this handle, and returns boxed futures.
+//! Generic code is compiled again in each application, after each edit. So is an `async fn` that generic code
+//! awaits, unless a function that is not generic has boxed it. Code that handles no command therefore takes
+//! this handle, and returns boxed futures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

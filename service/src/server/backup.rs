@@ -21,7 +21,8 @@ pub(super) fn send<'a>(
     freshness: Freshness,
 ) -> BoxFuture<'a, Result<ResponseStream<BackupPart>, Failure>> {
     Box::pin(async move {
-        // Its state is frozen, so each further backup would replace a file with older data than it seems to have.
+        // Its state is frozen, so each further backup would replace a file with older data than it seems to
+        // have.
         if raft.latest_metrics().standing == Standing::Removed {
             return Err(not_ready(
                 "this node was removed from the cluster, and gets no more writes: back up a member",

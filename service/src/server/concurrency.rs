@@ -14,7 +14,8 @@ const SCANS_MAX: usize = 16;
 /// How long an operation waits for a permit before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Admits a limited number of operations at a time. The default suits scans and backups. Clones share the limit.
+/// Admits a limited number of operations at a time. The default suits scans and backups. Clones share the
+/// limit.
 #[derive(Clone, Debug)]
 pub struct ConcurrencyLimit {
     free: Arc<Semaphore>,

@@ -16,7 +16,8 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Purges the log through `upto`, or by default through the latest snapshot.
 pub(super) async fn purge(raft: &AnyRaft, upto: Option<u64>) -> Result<LogId, Failure> {
-    // The metrics may lag the latest snapshot, so its index is taken from the error of a purge that goes too far.
+    // The metrics may lag the latest snapshot, so its index is taken from the error of a purge that goes too
+    // far.
     let purged = match (raft.purge_log(upto.unwrap_or(u64::MAX)).await, upto) {
         (Err(PurgeError::NotInSnapshot { snapshot: LogId::ZERO, .. }), _) => {
             return Err(refused(
@@ -29,7 +30,8 @@ pub(super) async fn purge(raft: &AnyRaft, upto: Option<u64>) -> Result<LogId, Fa
     purged.map_err(IntoFailure::into_failure)
 }
 
-/// Forces an election, and waits up to `wait` for a leader in a later term. Returns the term if this node won.
+/// Forces an election, and waits up to `wait` for a leader in a later term. Returns the term if this node
+/// won.
 pub(super) async fn campaign(raft: &AnyRaft, wait: Duration) -> Result<u64, Failure> {
     let before = raft.latest_metrics();
     if before.role == RoleName::Leader {

@@ -37,7 +37,8 @@ type Batches<B> = Vec<Arc<Stored<B>>>;
 /// Calls its second argument with each key that a batch changes.
 pub type VisitKeys<B> = fn(&B, &mut dyn FnMut(&[u8]));
 
-/// Resolves when the streams of a node must end: to the failure if it is stale, and to `None` if it has stopped.
+/// Resolves when the streams of a node must end: to the failure if it is stale, and to `None` if it has
+/// stopped.
 type End = BoxFuture<'static, Option<Failure>>;
 
 /// The file in the data directory in which a graceful stop saves the history.
@@ -46,20 +47,24 @@ pub(crate) const SAVED_FILE: &str = "subscription-history";
 /// The default size of a history.
 pub const HISTORY_BYTES: usize = 32 << 20;
 
-/// The size limit of a response with several entries. A larger entry goes alone, so that it fits gRPC's default limit.
+/// The size limit of a response with several entries. A larger entry goes alone, so that it fits gRPC's
+/// default limit.
 const PAGE_BYTES: usize = 256 << 10;
 
 /// The interval of progress responses, and of the check that the node is current.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long that check waits on a node without a leader. Progress responses hide a partition from the subscriber meanwhile.
+/// How long that check waits on a node without a leader. Progress responses hide a partition from the
+/// subscriber meanwhile.
 const LEADERLESS_MAX: Duration = Duration::from_millis(500);
 
-/// The latest applied batches of one node, in memory. The state machine adds them, and never waits for a subscriber.
+/// The latest applied batches of one node, in memory. The state machine adds them, and never waits for a
+/// subscriber.
 pub struct History<B> {
     bytes_max: usize,
     retained: Mutex<Retained<B>>,
-    /// The last applied entry. It changes only under the lock, so a reader sees it together with the matching batches.
+    /// The last applied entry. It changes only under the lock, so a reader sees it together with the matching
+    /// batches.
     last: watch::Sender<Index>,
     visit_keys: Option<VisitKeys<B>>,
     /// Shared by the open streams, so that one task watches the node.
@@ -96,7 +101,8 @@ struct Stored<B> {
     bytes: usize,
 }
 
-/// How one subscription presents a [`History`] in its protocol. The client's side is a [`Feed`](crate::client::Feed).
+/// How one subscription presents a [`History`] in its protocol. The client's side is a
+/// [`Feed`](crate::client::Feed).
 pub trait Format: Send + Sync + 'static {
     /// What the state machine records for each batch.
     type Batch: Send + Sync + 'static;
@@ -105,11 +111,13 @@ pub trait Format: Send + Sync + 'static {
     /// A message of the stream.
     type Response: Message + 'static;
 
-    /// The entries of `batch` after the index `after` that the subscriber wants, in order, with their indexes.
+    /// The entries of `batch` after the index `after` that the subscriber wants, in order, with their
+    /// indexes.
     fn entries(&self, batch: &Self::Batch, after: Index) -> impl Iterator<Item = (Index, Self::Entry)>;
 
-    /// The keys from the first up to, but excluding, the second, if the subscriber wants no entry that changes none of them. In a
-    /// history [with keys](History::with_keys), other entries then cost it nothing.
+    /// The keys from the first up to, but excluding, the second, if the subscriber wants no entry that
+    /// changes none of them. In a history [with keys](History::with_keys), other entries then cost it
+    /// nothing.
     fn key_range(&self) -> Option<(&[u8], Option<&[u8]>)> {
         None
     }
@@ -125,8 +133,8 @@ pub trait Format: Send + Sync + 'static {
 }
 
 impl<B> History<B> {
-    /// An empty history that evicts the oldest batches beyond `bytes_max`. The unsent responses of all its streams take up to twice
-    /// that, or twice the default if that is more.
+    /// An empty history that evicts the oldest batches beyond `bytes_max`. The unsent responses of all its
+    /// streams take up to twice that, or twice the default if that is more.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -159,7 +167,8 @@ impl<B> History<B> {
         self.reset_locked(&mut self.lock(), last);
     }
 
-    /// Records that the state includes `applied`. If entries up to it were not added, they came in a snapshot.
+    /// Records that the state includes `applied`. If entries up to it were not added, they came in a
+    /// snapshot.
     pub fn observe_applied(&self, applied: Index) {
         let mut retained = self.lock();
         if self.last() < applied {
@@ -167,7 +176,8 @@ impl<B> History<B> {
         }
     }
 
-    /// Records that `entries` were applied. `batch` takes `bytes` of memory, and has content up to the index `last`, if any.
+    /// Records that `entries` were applied. `batch` takes `bytes` of memory, and has content up to the index
+    /// `last`, if any.
     pub fn add(&self, entries: &Range<Index>, batch: B, last: Option<Index>, bytes: usize) {
         let mut retained = self.lock();
         if entries.start != self.last() + 1 {
@@ -233,7 +243,8 @@ impl<B> History<B> {
         Ok((batches, after.max(self.last())))
     }
 
-    /// The index after which a new subscription starts, or the gap that prevents it. Without `after`, it starts now.
+    /// The index after which a new subscription starts, or the gap that prevents it. Without `after`, it
+    /// starts now.
     ///
     /// # Errors
     ///
@@ -256,7 +267,8 @@ impl<B> History<B> {
         })
     }
 
-    /// Sends the entries after `after` as they are applied, until the client leaves, or the node stops or becomes stale.
+    /// Sends the entries after `after` as they are applied, until the client leaves, or the node stops or
+    /// becomes stale.
     pub fn stream<C: NodeTypes, F: Format<Batch = B>>(
         self: &Arc<Self>,
         raft: Raft<C>,
@@ -280,7 +292,8 @@ impl<B> History<B> {
                 sender.flush().await?;
                 match failure {
                     Some(failure) => sender.queue(&F::failure(failure)),
-                    // After a restart, the history may begin with the last applied entry. The client must not resume before that.
+                    // After a restart, the history may begin with the last applied entry. The client must not
+                    // resume before that.
                     None => {
                         let Ok((entries, upto)) = history.page(&format, sent) else { return Ok(()) };
                         sender.queue(&F::page(entries, upto));
@@ -302,7 +315,8 @@ impl<B> History<B> {
         if let Some(end) = current.as_ref().and_then(WeakShared::upgrade).filter(|end| end.peek().is_none()) {
             return end;
         }
-        // In a task, because each write wakes `stopped`, and would otherwise wake all streams. The last stream aborts it.
+        // In a task, because each write wakes `stopped`, and would otherwise wake all streams. The last
+        // stream aborts it.
         let history = self.clone();
         let end = spawn_shared(Box::pin(async move {
             tokio::select! {
@@ -315,7 +329,8 @@ impl<B> History<B> {
         end
     }
 
-    /// Returns after a gap, or if the client does not read. `sent` is the index up to which the queued responses are complete.
+    /// Returns after a gap, or if the client does not read. `sent` is the index up to which the queued
+    /// responses are complete.
     async fn send_all<F: Format<Batch = B>>(
         &self,
         format: &F,
@@ -349,7 +364,8 @@ impl<B> History<B> {
         }
     }
 
-    /// Waits until an entry after `after` may change a key in `range`, or until `due`. Returns the index up to which none does.
+    /// Waits until an entry after `after` may change a key in `range`, or until `due`. Returns the index up
+    /// to which none does.
     async fn skip_other_keys(&self, range: &Arc<KeyRange>, after: Index, due: Instant) -> Index {
         let mut woken = {
             let mut retained = self.lock();

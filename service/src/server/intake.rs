@@ -1,7 +1,7 @@
 //! `Intake`: admission control that limits the total bytes of a node's pending requests.
 //!
-//! A request acquires its share of the budget before its body is read, and holds it until it is served. While the
-//! budget is exhausted, the node reads neither that request nor the later ones of its stream.
+//! A request acquires its share of the budget before its body is read, and holds it until it is served. While
+//! the budget is exhausted, the node reads neither that request nor the later ones of its stream.
 
 mod read_ahead;
 
@@ -30,7 +30,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests up to this size never wait for larger ones: an eighth of the budget is reserved for them.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// After so many small frames, a call is a stream that must be [read ahead](ReadAhead). Unary calls are spared that task.
+/// After so many small frames, a call is a stream that must be [read ahead](ReadAhead). Unary calls are
+/// spared that task.
 const SMALL_FRAMES_MAX: usize = 2;
 
 /// The byte budget for pending requests. Clones share it.
@@ -44,8 +45,8 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// A budget of `bytes_max`, for requests of up to `request_bytes_max` each. Small requests that are pipelined behind them may
-    /// take a quarter as much again.
+    /// A budget of `bytes_max`, for requests of up to `request_bytes_max` each. Small requests that are
+    /// pipelined behind them may take a quarter as much again.
     pub fn new(bytes_max: usize, request_bytes_max: usize) -> Self {
         let small = (bytes_max / 8).max(SMALL_BYTES_MAX);
         // The largest request must fit, and a semaphore has at most `MAX_PERMITS`.
@@ -91,7 +92,8 @@ impl RequestPermits {
         request.get::<Arc<Self>>().cloned().unwrap_or_default()
     }
 
-    /// Takes the permits of the messages received since the last `take`. Drop them once those messages are served.
+    /// Takes the permits of the messages received since the last `take`. Drop them once those messages are
+    /// served.
     pub fn take(&self) -> Vec<OwnedSemaphorePermit> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -161,7 +163,8 @@ impl LimitedBody {
         }
     }
 
-    /// Ends a frame where the current message ends. That message already holds its share, so it must not wait for that of the next.
+    /// Ends a frame where the current message ends. That message already holds its share, so it must not wait
+    /// for that of the next.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if let Some(rest) = self.rest.take() {
             return Poll::Ready(Some(Ok(Frame::data(rest))));

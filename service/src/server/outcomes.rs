@@ -55,7 +55,8 @@ const OUTCOMES: [&str; 11] = [
     "session_over",
 ];
 
-/// The counters of all outcomes start at 0, because Prometheus misses the increase of a counter that first appears above 0.
+/// The counters of all outcomes start at 0, because Prometheus misses the increase of a counter that first
+/// appears above 0.
 fn zeros() -> BTreeMap<&'static str, u64> {
     OUTCOMES.map(|outcome| (outcome, 0)).into()
 }

@@ -13,12 +13,13 @@ pub const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// The responses of one streaming call, for tonic to send.
 pub type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
-/// The sending half of a [`ResponseStream`]. Use it in a separate task, which then runs whether or not the client
-/// reads.
+/// The sending half of a [`ResponseStream`]. Use it in a separate task, which then runs whether or not the
+/// client reads.
 #[derive(Debug)]
 pub struct Outgoing<T> {
     responses: mpsc::Sender<Result<T, Status>>,
-    /// A slot reserved for the final response, so that a client that timed out learns why when it resumes reading.
+    /// A slot reserved for the final response, so that a client that timed out learns why when it resumes
+    /// reading.
     last: OwnedPermit<Result<T, Status>>,
 }
 

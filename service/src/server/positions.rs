@@ -13,8 +13,8 @@ use crate::proto::Failure;
 
 impl<C: NodeTypes> AdminService<C> {
     /// Checks the position of a read, watch or subscription: `index`, and the id of the `cluster` that it is
-    /// from, which may be empty. The cluster id in a call's metadata does not count, because a client may have
-    /// learnt it only after a restore.
+    /// from, which may be empty. The cluster id in a call's metadata does not count, because a client may
+    /// have learnt it only after a restore.
     ///
     /// # Errors
     ///
@@ -50,7 +50,8 @@ impl<C: NodeTypes> AdminService<C> {
     }
 }
 
-/// The membership names no ancestors after a restore without fencing, or if it is stored in an earlier format.
+/// The membership names no ancestors after a restore without fencing, or if it is stored in an earlier
+/// format.
 fn records_a_restore(data_dir: &Path) -> bool {
     [FENCE_TARGETS, FENCE_CHECK].iter().any(|name| data_dir.join(name).exists())
 }

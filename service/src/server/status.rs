@@ -150,7 +150,8 @@ fn node_status<C: NodeTypes>(
         conditions: Vec::new(),
         lease_ms: metrics.lease_ms,
         stranger: metrics.stranger.map(|stranger| stranger.id),
-        // A joining node may be replaying the log of a cluster from before a recovery, whose id would mislead.
+        // A joining node may be replaying the log of a cluster from before a recovery, whose id would
+        // mislead.
         cluster_id: (metrics.standing != Standing::Outsider)
             .then(|| metrics.membership.membership.cluster().to_string()),
         health: None,

@@ -17,8 +17,9 @@ const RESPONSES_MAX: usize = 16;
 
 /// Serves a stream of writes with `handle`, in a task. `permits` are [those of the call](RequestPermits::of).
 ///
-/// When the client closes the stream or `stopped` resolves, the call ends after the responses to the requests in flight. The first error
-/// in `requests` ends it likewise, as its status. It is aborted if the client stops reading.
+/// When the client closes the stream or `stopped` resolves, the call ends after the responses to the requests
+/// in flight. The first error in `requests` ends it likewise, as its status. It is aborted if the client
+/// stops reading.
 pub fn serve_stream<Q: Send + 'static, R: Send + 'static, F: Future<Output = R> + Send + 'static>(
     requests: impl Stream<Item = Result<Q, Status>> + Send + 'static,
     permits: Arc<RequestPermits>,
@@ -35,7 +36,8 @@ pub fn serve_stream<Q: Send + 'static, R: Send + 'static, F: Future<Output = R> 
                 Ok(response)
             }
         };
-        // This ends at the first error. tonic would go on, and take the payload of an oversized request for further requests.
+        // This ends at the first error. tonic would go on, and take the payload of an oversized request for
+        // further requests.
         let requests = stream::try_unfold(Box::pin(requests), |mut requests| async move {
             Ok(requests.try_next().await?.map(|request| (request, requests)))
         });

@@ -1,7 +1,7 @@
 //! The backup format for a state machine whose snapshots have a format of their own.
 //!
-//! A snapshot of a supplied store has its metadata and checksums, so it is a backup as it is. Any other gets this envelope. Numbers are
-//! little-endian.
+//! A snapshot of a supplied store has its metadata and checksums, so it is a backup as it is. Any other gets
+//! this envelope. Numbers are little-endian.
 //!
 //! | bytes | content |
 //! | --- | --- |
@@ -43,7 +43,8 @@ struct Header {
     meta: SnapshotMeta<Untyped>,
 }
 
-/// The bytes of a [`BackupFile`](crate::repair::BackupFile), for a snapshot from [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot).
+/// The bytes of a [`BackupFile`](crate::repair::BackupFile), for a snapshot from
+/// [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot).
 ///
 /// # Errors
 ///

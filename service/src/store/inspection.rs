@@ -39,7 +39,8 @@ pub struct Survivor<C: NodeTypes> {
     pub id: u64,
     /// Its log. If that is lost or ends before the state: an empty log, purged up to the state's last entry.
     pub log: LogState<C>,
-    /// Why its log is lost, if it is. A log that has only lost its newest segments is used as far as it goes, if that is beyond the state.
+    /// Why its log is lost, if it is. A log that has only lost its newest segments is used as far as it goes,
+    /// if that is beyond the state.
     pub log_lost: Option<String>,
     pub(crate) is_witness: bool,
     /// The directories and logs of the witnesses that continue its log, in the order of their replay.

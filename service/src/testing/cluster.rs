@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Above the ports that the golden data names, whose tests run beside others.
 const PORTS: Range<u16> = 28_000..32_000;
 
-/// Real nodes on the current tokio runtime, with the ids 1, 2, and so on. Dropping it stops them and deletes their data.
+/// Real nodes on the current tokio runtime, with the ids 1, 2, and so on. Dropping it stops them and deletes
+/// their data.
 #[must_use = "the nodes stop when this is dropped"]
 pub struct Cluster<P: Service> {
     members: Vec<Member<P>>,
@@ -48,7 +49,8 @@ impl<P: Service> Cluster<P> {
         Self::start_with(count, P::Store::default, |builder| builder).await
     }
 
-    /// As [`start`](Self::start). Each node gets a `store`, and `configure` adds its leader tasks, services and settings.
+    /// As [`start`](Self::start). Each node gets a `store`, and `configure` adds its leader tasks, services
+    /// and settings.
     ///
     /// # Errors
     ///
@@ -130,7 +132,8 @@ impl<P: Service> Cluster<P> {
         Ok(())
     }
 
-    /// Stops the node `id`, if it runs, and starts it on its data. It may not have caught up when this returns.
+    /// Stops the node `id`, if it runs, and starts it on its data. It may not have caught up when this
+    /// returns.
     ///
     /// # Errors
     ///

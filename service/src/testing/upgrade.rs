@@ -10,11 +10,12 @@ type CodecOf<A> = <<A as Application>::Store as Store>::Codec;
 
 /// Checks that the releases `Old` and `New` of an application can share a log. It starts no node.
 ///
-/// Pass a command of each variant of `Old` as `old`, and one with each new variant or field in use as `new`. Use extreme
-/// values, because a small one hides a wider type. Then:
+/// Pass a command of each variant of `Old` as `old`, and one with each new variant or field in use as `new`.
+/// Use extreme values, because a small one hides a wider type. Then:
 ///
 /// * `New` must decode each old command, and encode it again so that `Old` decodes it.
-/// * `Old` must decode each new command, unless its [version](TypeConfig::command_version) makes the leader hold it back.
+/// * `Old` must decode each new command, unless its [version](TypeConfig::command_version) makes the leader
+///   hold it back.
 ///
 /// # Errors
 ///

@@ -20,8 +20,8 @@ use crate::{Application, Error, NodeBuilder};
 /// The memory that a batch takes besides its entries and responses, roughly.
 const BATCH_OVERHEAD_BYTES: u64 = 256;
 
-/// The store `S`, with a history of the latest applied commands in memory, which a graceful stop saves. The node of every
-/// [`Application`] has one. It dereferences to `S`.
+/// The store `S`, with a history of the latest applied commands in memory, which a graceful stop saves. The
+/// node of every [`Application`] has one. It dereferences to `S`.
 #[derive(Debug)]
 pub struct Recorded<S> {
     store: S,
@@ -38,8 +38,8 @@ impl<S> Recorded<S> {
 }
 
 impl<A: Application> NodeBuilder<A> {
-    /// Limits the commands and responses that the node retains for subscribers that lag or reconnect. The default is 32 MiB.
-    /// They take up to twice as much memory, because entries also cache their encoding.
+    /// Limits the commands and responses that the node retains for subscribers that lag or reconnect. The
+    /// default is 32 MiB. They take up to twice as much memory, because entries also cache their encoding.
     pub fn history_bytes_max(self, bytes: usize) -> Self {
         self.store.history_bytes_max.store(bytes, Ordering::Relaxed);
         self

@@ -1,9 +1,11 @@
 //! Keeps the history of subscriptions across a graceful stop, after which no replay refills it.
 //!
-//! The file is safe to lose: a subscriber that lags then gets a gap. So it is not synced, and one that cannot be read is ignored. It names
-//! the cluster and the last applied entry, which determine all earlier entries, and is used only with a state that has both.
+//! The file is safe to lose: a subscriber that lags then gets a gap. So it is not synced, and one that cannot
+//! be read is ignored. It names the cluster and the last applied entry, which determine all earlier entries,
+//! and is used only with a state that has both.
 //!
-//! It consists of [`HEADER`], the protobuf message [`Contents`], and the CRC-32 of both in little-endian order.
+//! It consists of [`HEADER`], the protobuf message [`Contents`], and the CRC-32 of both in little-endian
+//! order.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -66,7 +68,8 @@ pub(super) fn save<C: StoredConfig>(
     written.inspect_err(|_| drop(std::fs::remove_file(&path)))
 }
 
-/// Fills the empty `history`, and returns the cluster and the last entry of the state to which it belongs. Blocks.
+/// Fills the empty `history`, and returns the cluster and the last entry of the state to which it belongs.
+/// Blocks.
 pub(super) fn load<C: StoredConfig>(
     dir: &Path,
     history: &History<AppliedBatch<C>>,

@@ -1,4 +1,5 @@
-//! Autopilot: its flags, and its work on real nodes. The submodules check the policy exhaustively and in simulation.
+//! Autopilot: its flags, and its work on real nodes. The submodules check the policy exhaustively and in
+//! simulation.
 
 mod oracle;
 mod placement;

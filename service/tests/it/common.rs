@@ -1,4 +1,5 @@
-//! The application of all tests, and a cluster of its nodes. Each further application compiles the driver again.
+//! The application of all tests, and a cluster of its nodes. Each further application compiles the driver
+//! again.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -50,7 +50,8 @@ async fn history_holds_nearly_as_many_bytes_of_commands_as_its_limit() -> Result
     Ok(())
 }
 
-/// A later release of `Counters`, with these fields in its command and these items in its `State`. No node runs it.
+/// A later release of `Counters`, with these fields in its command and these items in its `State`. No node
+/// runs it.
 macro_rules! release {
     ($name:ident { $($field:tt)* } $($item:tt)*) => {
         mod $name {

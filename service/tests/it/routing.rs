@@ -171,7 +171,8 @@ fn one_cancelled_call_moves_an_idle_client_off_a_hung_leader() {
 fn slow_call_on_a_healthy_node_runs_once() {
     for_seeds(|random| {
         let (mut world, mut client) = start(random);
-        // A large message delays all others on its connection. Only another connection to the node tells that from a hang.
+        // A large message delays all others on its connection. Only another connection to the node tells that
+        // from a hang.
         if world.access != Access::BalancerOnly && random.bool() {
             world.clog_connections(ms(1500), ms(random.u64(2000..8000)));
         }

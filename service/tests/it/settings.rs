@@ -1,4 +1,5 @@
-//! The manual's reference has every flag of `serve` with its default, and every default that differs from the library's.
+//! The manual's reference has every flag of `serve` with its default, and every default that differs from the
+//! library's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

@@ -20,7 +20,8 @@ pub enum OpenError {
     },
     /// Another process, or another store of this process, has the file open. Stop it first.
     ///
-    /// A node whose handles were dropped closes its stores in the background. `Raft::shutdown` and `Host::shutdown` wait for that.
+    /// A node whose handles were dropped closes its stores in the background. `Raft::shutdown` and
+    /// `Host::shutdown` wait for that.
     #[error(
         "{} is in use, by another process or by this process: stop the node that has it open, or give each node a directory \
          of its own (in a program, await a node's `shutdown`: a dropped node closes its stores later)", file.display()
@@ -29,7 +30,8 @@ pub enum OpenError {
         /// The file.
         file: PathBuf,
     },
-    /// The file belongs to another node or another cluster. Give the path of this node's own data, or an empty directory.
+    /// The file belongs to another node or another cluster. Give the path of this node's own data, or an
+    /// empty directory.
     #[error(
         "{} belongs to {found}, not to {expected}: check the cluster name and node id; if they are right, give the data \
          directory of {expected}, or an empty directory for a new node", file.display()
@@ -50,8 +52,8 @@ pub enum OpenError {
         /// What was found instead.
         what: String,
     },
-    /// The file is intact, but this program cannot read it: it has another format version, codec, table or command type. Run the
-    /// version of the program that wrote it, with the same codec.
+    /// The file is intact, but this program cannot read it: it has another format version, codec, table or
+    /// command type. Run the version of the program that wrote it, with the same codec.
     #[error("{} is unchanged: it has {found}, but this program knows {supported}", file.display())]
     UnsupportedFormat {
         /// The file.
@@ -61,9 +63,9 @@ pub enum OpenError {
         /// What this program supports, and then the remedy.
         supported: String,
     },
-    /// The file is corrupt, truncated or missing. The node must not run on it or on an older copy: either may lack its vote or entries
-    /// that it has acknowledged. Replace the node, under a new id, or remove it and add it again empty.
-    /// Keep its files: without a quorum, recovery needs them.
+    /// The file is corrupt, truncated or missing. The node must not run on it or on an older copy: either may
+    /// lack its vote or entries that it has acknowledged. Replace the node, under a new id, or remove it and
+    /// add it again empty. Keep its files: without a quorum, recovery needs them.
     #[error(
         "{} is corrupt: {what}; if the other nodes have a quorum, move the data directory aside and replace the node, under a \
          new id, or remove it and add it again empty: an older copy would lack what the node has acknowledged",
@@ -109,7 +111,8 @@ impl From<OpenError> for io::Error {
 pub struct About<'a>(pub &'a Path);
 
 impl About<'_> {
-    /// The file is corrupt; `what` says how. For intact data that cannot be decoded, use [`unsupported`](Self::unsupported).
+    /// The file is corrupt; `what` says how. For intact data that cannot be decoded, use
+    /// [`unsupported`](Self::unsupported).
     #[doc(alias = "corrupt")]
     pub fn damaged(self, what: impl Into<String>) -> OpenError {
         OpenError::Damaged { file: self.0.into(), what: what.into() }
@@ -135,8 +138,8 @@ impl About<'_> {
         }
     }
 
-    /// Classifies an error by kind: `InvalidData` and `UnexpectedEof` are corruption, a decoder's `Unsupported` is an unsupported
-    /// format, and the rest are I/O errors.
+    /// Classifies an error by kind: `InvalidData` and `UnexpectedEof` are corruption, a decoder's
+    /// `Unsupported` is an unsupported format, and the rest are I/O errors.
     pub fn io(self, error: io::Error) -> OpenError {
         let file = self.0.to_path_buf();
         match error.kind() {
@@ -159,7 +162,8 @@ pub fn invalid_data(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-/// Puts `context` before the text of `error`. It keeps the kind, and [`OpenError`] still finds the code of the operating system.
+/// Puts `context` before the text of `error`. It keeps the kind, and [`OpenError`] still finds the code of
+/// the operating system.
 #[doc(hidden)]
 pub fn with_context(context: impl Display, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), Context { context: context.to_string(), error })
@@ -172,7 +176,8 @@ struct Context {
     error: io::Error,
 }
 
-/// The advice for `EIO`. After a failed fsync, ext4 can fail each read of the lost pages until it is mounted again.
+/// The advice for `EIO`. After a failed fsync, ext4 can fail each read of the lost pages until it is mounted
+/// again.
 fn disk_remedy(error: &io::Error) -> &'static str {
     const EIO: i32 = 5;
     match error.get_ref().and_then(|payload| payload.downcast_ref::<Context>()) {

@@ -1,7 +1,8 @@
 //! Crash-safe file operations.
 //!
-//! A killed process leaves its unsynced changes in the page cache, where they look durable to its successor. Recovery therefore fsyncs
-//! what it finds before it relies on it. The `sync_` functions do nothing outside Unix, where a directory cannot be opened as a file.
+//! A killed process leaves its unsynced changes in the page cache, where they look durable to its successor.
+//! Recovery therefore fsyncs what it finds before it relies on it. The `sync_` functions do nothing outside
+//! Unix, where a directory cannot be opened as a file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -19,7 +20,8 @@ pub fn len(path: &Path) -> Result<Option<u64>, OpenError> {
     }
 }
 
-/// Whether `path` is known to be a mount point. Only Linux 5.8 and later tell; device numbers would miss a bind mount.
+/// Whether `path` is known to be a mount point. Only Linux 5.8 and later tell; device numbers would miss a
+/// bind mount.
 #[doc(hidden)]
 pub fn is_mount_point(path: &Path) -> bool {
     cfg_select! {
@@ -44,8 +46,8 @@ pub fn private() -> OpenOptions {
     options
 }
 
-/// Creates `dir` and its missing ancestors, on Unix with mode 0700, and makes its [path durable](sync_path) even if it existed.
-/// Existing directories keep their mode.
+/// Creates `dir` and its missing ancestors, on Unix with mode 0700, and makes its [path durable](sync_path)
+/// even if it existed. Existing directories keep their mode.
 pub fn create_dir(dir: &Path) -> Result<(), OpenError> {
     if dir.is_dir() {
         return sync_path(dir).map_err(|error| About(dir).io(error));
@@ -84,7 +86,8 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     sync_dir(parent(to))
 }
 
-/// Atomically and durably replaces the content of `path`, or creates it, by way of the file `temporary` in the same directory.
+/// Atomically and durably replaces the content of `path`, or creates it, by way of the file `temporary` in
+/// the same directory.
 pub fn replace(path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = private().create(true).truncate(true).open(temporary)?;
     file.write_all(bytes)?;
@@ -92,7 +95,8 @@ pub fn replace(path: &Path, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
     rename(temporary, path)
 }
 
-/// Durably removes a file, or a directory and everything below it. It succeeds if `path` is absent, so it can be repeated after a crash.
+/// Durably removes a file, or a directory and everything below it. It succeeds if `path` is absent, so it can
+/// be repeated after a crash.
 pub fn remove(path: &Path) -> io::Result<()> {
     let skip_absent = |done: io::Result<()>| match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -107,9 +111,11 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
-/// Makes the name of `path` and those of its ancestors durable: it fsyncs each directory above it, up to its mount point.
+/// Makes the name of `path` and those of its ancestors durable: it fsyncs each directory above it, up to its
+/// mount point.
 ///
-/// It skips a directory that this process may not read or that is read-only. The stores cannot have created anything there.
+/// It skips a directory that this process may not read or that is read-only. The stores cannot have created
+/// anything there.
 pub fn sync_path(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     {
@@ -130,8 +136,8 @@ pub fn sync_path(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Fsyncs a file, or a directory and everything below it. It follows no link below `path`, and skips what [`sync_path`] skips and
-/// what is removed meanwhile.
+/// Fsyncs a file, or a directory and everything below it. It follows no link below `path`, and skips what
+/// [`sync_path`] skips and what is removed meanwhile.
 pub fn sync_tree(path: &Path) -> io::Result<()> {
     if !cfg!(unix) {
         return Ok(());
@@ -158,7 +164,8 @@ pub(crate) fn walk(path: &Path, sync: &dyn Fn(&Path) -> io::Result<()>) -> io::R
     skip_foreign(path, sync_all())
 }
 
-/// Ignores the errors that mean that this process cannot fsync `path` at all, and adds the path to other errors.
+/// Ignores the errors that mean that this process cannot fsync `path` at all, and adds the path to other
+/// errors.
 pub(crate) fn skip_foreign(path: &Path, synced: io::Result<()>) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     synced.or_else(|error| match error.kind() {

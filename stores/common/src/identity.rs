@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The owner of a store: recorded when it is created, and checked whenever it is opened.
 ///
-/// A node that started on another node's data directory could vote twice in one term, or lose acknowledged entries.
+/// A node that started on another node's data directory could vote twice in one term, or lose acknowledged
+/// entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The name of the cluster, the same on all its nodes.

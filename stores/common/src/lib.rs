@@ -1,7 +1,8 @@
-//! Building blocks for durable stores: file ownership, open errors, crash-safe file operations, free-space checks and an I/O thread.
+//! Building blocks for durable stores: file ownership, open errors, crash-safe file operations, free-space
+//! checks and an I/O thread.
 //!
-//! The stores re-export what applications need, except for [`Reserve`](reserve::Reserve), which keeps a node running on a nearly full
-//! disk.
+//! The stores re-export what applications need, except for [`Reserve`](reserve::Reserve), which keeps a node
+//! running on a nearly full disk.
 
 #![forbid(unsafe_code)]
 

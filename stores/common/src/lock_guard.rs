@@ -5,7 +5,8 @@ use std::fs::File;
 
 /// Holds a lock. If that is a [`File`] or an `Option` of one, dropping the guard unlocks it.
 ///
-/// Closing the file is not enough: a child process that another thread is spawning shares the descriptor until it executes its program.
+/// Closing the file is not enough: a child process that another thread is spawning shares the descriptor
+/// until it executes its program.
 #[derive(Debug)]
 pub struct LockGuard<L: Any>(pub L);
 

@@ -10,16 +10,18 @@ use crate::watch::file_id;
 
 /// Makes a restart safe after a failed fsync: whatever this process then reads from `path` is durable.
 ///
-/// When an fsync fails, Linux marks its pages clean and keeps them in its cache. The next process reads them, and its
-/// fsync succeeds without writing them. So this call fsyncs a file, or a directory and everything below it, and evicts
-/// those files from the page cache. A missing `path` is not an error. Other systems than Linux only fsync, and Windows does nothing.
-/// It follows no symlink below `path`, so pass such a link separately. It skips what this process may not read.
+/// When an fsync fails, Linux marks its pages clean and keeps them in its cache. The next process reads them,
+/// and its fsync succeeds without writing them. So this call fsyncs a file, or a directory and everything
+/// below it, and evicts those files from the page cache. A missing `path` is not an error. Other systems than
+/// Linux only fsync, and Windows does nothing. It follows no symlink below `path`, so pass such a link
+/// separately. It skips what this process may not read.
 ///
-/// **Call it before you open the database.** Linux evicts no page that a process has mapped. And on Linux the call skips a file
-/// on which this process holds a POSIX lock, as SQLite and LMDB do while they are open: closing it would release that lock.
+/// **Call it before you open the database.** Linux evicts no page that a process has mapped. And on Linux the
+/// call skips a file on which this process holds a POSIX lock, as SQLite and LMDB do while they are open:
+/// closing it would release that lock.
 ///
-/// It blocks, and the first reads then wait for the disk. To keep a large database's cache, pass only the files that
-/// its recovery trusts, such as SQLite's `-wal`.
+/// It blocks, and the first reads then wait for the disk. To keep a large database's cache, pass only the
+/// files that its recovery trusts, such as SQLite's `-wal`.
 ///
 /// # Errors
 ///

@@ -18,8 +18,8 @@ const NAME: &str = "reserve";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// After this many consecutive polls with stable free space, other programs are assumed to have stopped filling the
-/// disk.
+/// After this many consecutive polls with stable free space, other programs are assumed to have stopped
+/// filling the disk.
 const STABLE_POLLS: u32 = 10;
 
 /// How full the disk of a [`Reserve`] is.
@@ -28,7 +28,8 @@ const STABLE_POLLS: u32 = 10;
 pub enum Room {
     /// There is free space, and the reserve is untouched.
     Enough,
-    /// The disk was nearly full, and the reserve is in use. Store no more data. Reads, deletes and snapshots may go on.
+    /// The disk was nearly full, and the reserve is in use. Store no more data. Reads, deletes and snapshots
+    /// may go on.
     Low,
     /// All of the reserve is nearly used up too. Write nothing more.
     Out,
@@ -36,13 +37,15 @@ pub enum Room {
 
 /// A ballast file that reserves disk space, because even deletes need some.
 ///
-/// When the disk is nearly full, the file releases half of its space, and [`room`](Self::room) reports that. If other programs consume
-/// that half, it releases the rest once they have stopped writing, or when the node starts.
+/// When the disk is nearly full, the file releases half of its space, and [`room`](Self::room) reports that.
+/// If other programs consume that half, it releases the rest once they have stopped writing, or when the node
+/// starts.
 ///
-/// For example, a 256 MiB reserve shrinks to 128 MiB when less than 64 MiB are free. It is emptied when less than 64 MiB are free
-/// again and usage has been stable for a second. It is restored when 512 MiB are free.
+/// For example, a 256 MiB reserve shrinks to 128 MiB when less than 64 MiB are free. It is emptied when less
+/// than 64 MiB are free again and usage has been stable for a second. It is restored when 512 MiB are free.
 ///
-/// A thread polls the free space ten times a second. Dropping the reserve stops the thread and keeps the file.
+/// A thread polls the free space ten times a second. Dropping the reserve stops the thread and keeps the
+/// file.
 #[doc(alias = "ballast")]
 pub struct Reserve {
     monitor: Arc<Monitor>,
@@ -75,8 +78,9 @@ struct Status {
 }
 
 impl Reserve {
-    /// Reserves `bytes`, at most a quarter of the disk, in the existing directory `dir`. Call it before opening the stores: on a full
-    /// disk it releases space for them. With 0 bytes there is no file, and [`room`](Self::room) is always `Enough`.
+    /// Reserves `bytes`, at most a quarter of the disk, in the existing directory `dir`. Call it before
+    /// opening the stores: on a full disk it releases space for them. With 0 bytes there is no file, and
+    /// [`room`](Self::room) is always `Enough`.
     ///
     /// # Errors
     ///
@@ -87,8 +91,9 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// As [`open`](Self::open), but neither creates nor removes the file until [`activate`](Self::activate). Open the stores in between:
-    /// if they are rejected, the directory stays unchanged. On a nearly full disk an existing reserve still shrinks.
+    /// As [`open`](Self::open), but neither creates nor removes the file until [`activate`](Self::activate).
+    /// Open the stores in between: if they are rejected, the directory stays unchanged. On a nearly full disk
+    /// an existing reserve still shrinks.
     ///
     /// # Errors
     ///
@@ -101,7 +106,8 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// As [`open`](Self::open), for tests: `free_bytes` reports the free space, and the caller polls with [`look`](Self::look).
+    /// As [`open`](Self::open), for tests: `free_bytes` reports the free space, and the caller polls with
+    /// [`look`](Self::look).
     ///
     /// # Errors
     ///
@@ -123,8 +129,8 @@ impl Reserve {
     /// The directory cannot be read or written.
     pub fn activate(&self) -> io::Result<()> {
         *self.monitor.is_active.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        // On a nearly full disk there is nothing to create, and a second poll would release the second half of the
-        // reserve early.
+        // On a nearly full disk there is nothing to create, and a second poll would release the second half
+        // of the reserve early.
         if self.room() == Room::Enough { self.look() } else { Ok(()) }
     }
 
@@ -164,7 +170,8 @@ impl Reserve {
         self.monitor.status().room
     }
 
-    /// The free space below which the disk counts as nearly full. Deferrable work should leave this much. `None` without a reserve.
+    /// The free space below which the disk counts as nearly full. Deferrable work should leave this much.
+    /// `None` without a reserve.
     pub fn free_bytes_min(&self) -> Option<u64> {
         (0 < self.monitor.bytes).then(|| self.monitor.low_bytes())
     }
@@ -247,8 +254,8 @@ impl Monitor {
         let (held_before, low, before) = (held(), self.low_bytes(), *self.status());
         let free = (self.free_bytes)(&self.dir)?;
         let is_untouched = self.bytes <= held_before;
-        // A program that writes faster than this would consume the second half of the reserve too. Wait until it has
-        // stopped.
+        // A program that writes faster than this would consume the second half of the reserve too. Wait until
+        // it has stopped.
         let stable_polls = match before.free_bytes <= free + low / 64 {
             true => before.stable_polls.saturating_add(1),
             false => 0,
@@ -286,8 +293,8 @@ impl Monitor {
 }
 
 impl Monitor {
-    /// Allocates the file. If that fails, for example at a file size limit, the reserve works without a file: the same
-    /// number of bytes must then stay free.
+    /// Allocates the file. If that fails, for example at a file size limit, the reserve works without a file:
+    /// the same number of bytes must then stay free.
     fn allocate(&self, path: &Path) {
         if let Err(error) = allocate(path, self.bytes) {
             tracing::warn!(%error, file = %path.display(), "cannot reserve disk space");

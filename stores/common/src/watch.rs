@@ -47,11 +47,13 @@ pub fn check_exists(path: &Path) -> io::Result<()> {
     check_id(path, path.metadata().map(|found| file_id(&found)), None)
 }
 
-/// Checks the result of looking up the [id](file_id) of `path`. A failed lookup that does not prove a loss passes.
+/// Checks the result of looking up the [id](file_id) of `path`. A failed lookup that does not prove a loss
+/// passes.
 ///
 /// # Errors
 ///
-/// [`NotFound`](io::ErrorKind::NotFound), with the remedy, if there is no file or it is not the `expected` one.
+/// [`NotFound`](io::ErrorKind::NotFound), with the remedy, if there is no file or it is not the `expected`
+/// one.
 pub fn check_id(path: &Path, found: io::Result<u128>, expected: Option<u128>) -> io::Result<()> {
     use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
     let what = match found {
@@ -86,7 +88,8 @@ pub fn file_id(metadata: &Metadata) -> u128 {
     }
 }
 
-/// A thread that runs a check every [`CHECK_INTERVAL`]. Dropping it ends the thread, without waiting for a check in flight.
+/// A thread that runs a check every [`CHECK_INTERVAL`]. Dropping it ends the thread, without waiting for a
+/// check in flight.
 #[derive(Debug)]
 pub struct Watcher {
     _stop: Sender<()>,

@@ -65,7 +65,8 @@ struct Slot<W> {
     watchers: Vec<oneshot::Sender<io::Error>>,
 }
 
-/// The first error, which every later call returns. After a failed write, the contents of the disk are unknown.
+/// The first error, which every later call returns. After a failed write, the contents of the disk are
+/// unknown.
 #[derive(Clone)]
 struct Failure {
     kind: io::ErrorKind,
@@ -110,7 +111,8 @@ impl<W> Clone for Handle<W> {
 }
 
 impl<W: Work> Handle<W> {
-    /// Queues a call immediately; the future is its result. An error fails the worker: all later calls return it.
+    /// Queues a call immediately; the future is its result. An error fails the worker: all later calls return
+    /// it.
     pub fn call<R, F>(&self, f: F) -> Call<R>
     where
         R: Send + 'static,
@@ -152,7 +154,8 @@ impl<W: Work> Handle<W> {
         self.queue(move |slot, _| Some(f(&mut slot.work)))
     }
 
-    /// Fails the worker with an error that another thread has found. Calls that are queued afterwards return it.
+    /// Fails the worker with an error that another thread has found. Calls that are queued afterwards return
+    /// it.
     pub fn fail(&self, error: io::Error) {
         drop(self.call(move |_| Err::<(), _>(error)));
     }
@@ -165,7 +168,8 @@ impl<W: Work> Handle<W> {
         }));
     }
 
-    /// Queues `check` every [`CHECK_INTERVAL`](crate::watch::CHECK_INTERVAL), until the result is dropped. An error fails the worker.
+    /// Queues `check` every [`CHECK_INTERVAL`](crate::watch::CHECK_INTERVAL), until the result is dropped. An
+    /// error fails the worker.
     ///
     /// # Errors
     ///
@@ -205,7 +209,8 @@ impl<W: Work> Handle<W> {
                 let _ = reply.send(result.map_err(|error| with_name(&name, &error)));
             }
         });
-        // If the thread has exited, the message and `reply` are dropped here, and the future returns an error.
+        // If the thread has exited, the message and `reply` are dropped here, and the future returns an
+        // error.
         let _ = self.sender.send(Message::Call(call));
         Call { response, name: self.name.clone() }
     }
@@ -296,8 +301,8 @@ impl<R> Future for Call<R> {
     }
 }
 
-/// Runs `f` on a new thread named `thread`. The argument of `f` returns `false` once the future has been dropped.
-/// `name`, such as a path, prefixes its errors.
+/// Runs `f` on a new thread named `thread`. The argument of `f` returns `false` once the future has been
+/// dropped. `name`, such as a path, prefixes its errors.
 ///
 /// # Errors
 ///

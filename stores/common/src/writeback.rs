@@ -8,8 +8,8 @@ const PART_BYTES: u64 = 8 << 20;
 
 /// Fsyncs each part of a file on another thread, while the caller writes the next.
 ///
-/// The operating system reports a failed write to one fsync only. So the caller must [`wait`](Self::wait) before
-/// it relies on an fsync of its own.
+/// The operating system reports a failed write to one fsync only. So the caller must [`wait`](Self::wait)
+/// before it relies on an fsync of its own.
 #[derive(Debug, Default)]
 pub struct Writeback {
     unsynced_bytes: u64,

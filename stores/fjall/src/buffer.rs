@@ -16,7 +16,8 @@ const OVERHEAD_BYTES: u64 = 128;
 /// A stored key and its new value, or `None` if the row is removed.
 pub(crate) type Change = (Slice, Option<Slice>);
 
-/// Changes by key and version. The version of a change is the last index of its batch. One thread writes, and any may read.
+/// Changes by key and version. The version of a change is the last index of its batch. One thread writes, and
+/// any may read.
 #[derive(Default)]
 pub(crate) struct Buffer {
     changes: SkipMap<(Slice, Reverse<u64>), Option<Slice>>,

@@ -1,10 +1,12 @@
 //! One fjall database. All calls to fjall and to its tree, lsm-tree, are in this module.
 //!
-//! Rows enter only by ingestion, which is atomic and durable. fjall's journal would write them once more, and its recovery cannot tell a
-//! torn write from corruption. fjall neither keeps up compaction nor applies backpressure for ingestions, so the store does both.
+//! Rows enter only by ingestion, which is atomic and durable. fjall's journal would write them once more, and
+//! its recovery cannot tell a torn write from corruption. fjall neither keeps up compaction nor applies
+//! backpressure for ingestions, so the store does both.
 //!
-//! fjall creates the database, and the store then opens the tree of its keyspace directly. fjall would open it with the options that it
-//! was created with, and would delete compacted files only after later ingestions.
+//! fjall creates the database, and the store then opens the tree of its keyspace directly. fjall would open
+//! it with the options that it was created with, and would delete compacted files only after later
+//! ingestions.
 
 mod compaction;
 mod verify;
@@ -92,7 +94,8 @@ impl Database {
         verify::read_required(&path.join("version"))?;
         for keyspace in TREES.map(|name| path.join("keyspaces").join(name)) {
             verify::keyspace(&keyspace)?;
-            // A killed process may have left `current` unsynced, and fjall is about to delete what its predecessor names.
+            // A killed process may have left `current` unsynced, and fjall is about to delete what its
+            // predecessor names.
             sync_directory(&keyspace)?;
         }
         Self::start(Files { path, is_kept: true.into(), _directory: directory.clone() }, cache_bytes)
@@ -110,7 +113,8 @@ impl Database {
             // A whole filter or index can exceed a shard of the cache, and then every get reads it again.
             .filter_block_partitioning_policy(PartitioningPolicy::all(true))
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
-            // Affects only files with unpartitioned filters, which the format allows but this store does not write.
+            // Affects only files with unpartitioned filters, which the format allows but this store does not
+            // write.
             .filter_block_pinning_policy(PinningPolicy::all(true));
         let tree = guarded(|| config.open())?;
         next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
@@ -165,7 +169,8 @@ impl Database {
         Ok(())
     }
 
-    /// Runs one compaction, and deletes its inputs unless an older view holds them. Returns false if none was due.
+    /// Runs one compaction, and deletes its inputs unless an older view holds them. Returns false if none was
+    /// due.
     ///
     /// `state_bytes` is the size of a snapshot of the stored rows, if that was just measured.
     pub(crate) fn compact(&self, state_bytes: Option<u64>) -> io::Result<bool> {
@@ -178,7 +183,8 @@ impl Database {
                 Leveled::default().with_l0_threshold(LEVEL_0_FILES).with_table_target_size(TABLE_FILE_BYTES);
             guarded(|| self.tree.compact(Arc::new(leveled), KEEP_NO_HISTORY))?;
         }
-        // Leveled compaction does nothing if it finds no step for its fullest level. A flush must not wait for ever.
+        // Leveled compaction does nothing if it finds no step for its fullest level. A flush must not wait
+        // for ever.
         if is_full || (levels.is_backlogged() && !has_changed()) {
             guarded(|| self.tree.major_compact(TABLE_FILE_BYTES, KEEP_NO_HISTORY))?;
         }
@@ -191,7 +197,8 @@ impl Database {
         Ok(has_changed())
     }
 
-    /// Whether an ingestion must wait for [`compact`](Self::compact), to bound disk space and the cost of a read.
+    /// Whether an ingestion must wait for [`compact`](Self::compact), to bound disk space and the cost of a
+    /// read.
     pub(crate) fn is_backlogged(&self) -> bool {
         self.levels().is_backlogged()
     }
@@ -258,7 +265,8 @@ impl Stored {
     }
 }
 
-/// Creates a database with one empty keyspace. The store ignores the options that fjall keeps in it, and opens the tree directly.
+/// Creates a database with one empty keyspace. The store ignores the options that fjall keeps in it, and
+/// opens the tree directly.
 fn create_files(path: &Path) -> io::Result<()> {
     let options =
         || KeyspaceCreateOptions::default().data_block_compression_policy(CompressionPolicy::disabled());
@@ -274,7 +282,8 @@ fn create_files(path: &Path) -> io::Result<()> {
     File::options().write(true).open(path.join("0.jnl"))?.set_len(0)
 }
 
-/// Turns a panic of fjall, which some corrupt files cause, into an error. The caller stops using the database.
+/// Turns a panic of fjall, which some corrupt files cause, into an error. The caller stops using the
+/// database.
 fn guarded<T>(call: impl FnOnce() -> lsm_tree::Result<T>) -> io::Result<T> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(result) => result.map_err(io_error),

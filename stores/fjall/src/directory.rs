@@ -45,8 +45,9 @@ impl Directory {
         }
     }
 
-    /// Creates the directory if it is missing, locks it, and makes all that is in it durable. A killed process may have left the header
-    /// or a manifest unsynced, and opening deletes the files that their predecessors name.
+    /// Creates the directory if it is missing, locks it, and makes all that is in it durable. A killed
+    /// process may have left the header or a manifest unsynced, and opening deletes the files that their
+    /// predecessors name.
     pub(crate) fn lock(path: &Path) -> Result<Self, OpenError> {
         files::create_dir(path)?;
         let file = path.join("lock");

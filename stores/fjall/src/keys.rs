@@ -33,8 +33,8 @@ impl Table {
     ///
     /// # Panics
     ///
-    /// If the name is empty, exceeds 255 bytes, contains a control character, or has the reserved prefix `openconsensus.`. In a
-    /// constant, that is a compile error.
+    /// If the name is empty, exceeds 255 bytes, contains a control character, or has the reserved prefix
+    /// `openconsensus.`. In a constant, that is a compile error.
     pub const fn new(name: &'static str) -> Self {
         let (bytes, reserved) = (name.as_bytes(), RESERVED.as_bytes());
         assert!(!bytes.is_empty() && bytes.len() <= NAME_BYTES_MAX, "a table name has 1 to 255 bytes");
@@ -58,7 +58,8 @@ impl Table {
         self.name.len() + 1
     }
 
-    /// The stored key of `key`. fjall panics on long keys, so it is cut to one byte more than any row's, which keeps its order.
+    /// The stored key of `key`. fjall panics on long keys, so it is cut to one byte more than any row's,
+    /// which keeps its order.
     pub(crate) fn key(self, key: &[u8]) -> Slice {
         [self.name.as_bytes(), &[0], &key[..key.len().min(KEY_BYTES_MAX + 1)]].concat().into()
     }

@@ -1,30 +1,34 @@
 //! A durable Raft state machine on the LSM tree [fjall], for write-heavy state that is larger than memory.
 //!
 //! - [`open`] opens all that a node needs in one directory: the state machine and a write-ahead log.
-//! - [`FjallStateMachine`] runs an [`Application`], and provides transactions, sessions, snapshots and recovery.
+//! - [`FjallStateMachine`] runs an [`Application`], and provides transactions, sessions, snapshots and
+//!   recovery.
 //! - [`StateReader`] takes consistent views of the state while `apply` continues.
 //! - [`Backup`] reads a snapshot file.
 //!
-//! The store does its I/O on its own threads, so its futures run on any executor. Opening blocks. `FORMAT.md` in this crate specifies
-//! the files. [The guide](openconsensus::guide::supplied_stores#redb-or-fjall) compares the store with redb, and links to a whole program.
+//! The store does its I/O on its own threads, so its futures run on any executor. Opening blocks. `FORMAT.md`
+//! in this crate specifies the files. [The guide](openconsensus::guide::supplied_stores#redb-or-fjall)
+//! compares the store with redb, and links to a whole program.
 //!
 //! # Limits
 //!
 //! * **Snapshots are full copies**, which a node builds for each peer that needs one, and for each backup.
-//! * **Memory** is the block cache and two write buffers, or four during a snapshot. [`Options`] sets their sizes. Add the top-level index of
-//!   each file, and what the allocator retains. Snapshots are built, sent and installed as streams.
-//! * **A get** that misses the cache reads about 4 KiB each of filter, index and rows from the file that has the key, and a filter block
-//!   from each newer run. A large value enlarges its block, and the cache holds no block above [a limit](Options::cache_bytes): 1.6 MiB with
-//!   the default cache on 32 cores.
+//! * **Memory** is the block cache and two write buffers, or four during a snapshot. [`Options`] sets their
+//!   sizes. Add the top-level index of each file, and what the allocator retains. Snapshots are built, sent
+//!   and installed as streams.
+//! * **A get** that misses the cache reads about 4 KiB each of filter, index and rows from the file that has
+//!   the key, and a filter block from each newer run. A large value enlarges its block, and the cache holds
+//!   no block above [a limit](Options::cache_bytes): 1.6 MiB with the default cache on 32 cores.
 //! * **Writes stall** while compaction lags by 12 flushes, or by as many bytes as the compacted state has.
 //! * **A crash** loses up to two write buffers, which the node replays from the log.
 //! * A key has at most 65,000 bytes, and a value 1 GiB. There is no range delete and no compression.
-//! * Each state machine has its own database and three threads, and a fourth while it flushes. It does not suit thousands of groups.
+//! * Each state machine has its own database and three threads, and a fourth while it flushes. It does not
+//!   suit thousands of groups.
 //!
 //! # Disk space
 //!
-//! Give the store room for two write buffers, the log (128 MiB or more), and seven copies of the state. The last two are needed only if heavy
-//! writes continue during a snapshot or a long view.
+//! Give the store room for two write buffers, the log (128 MiB or more), and seven copies of the state. The
+//! last two are needed only if heavy writes continue during a snapshot or a long view.
 //!
 //! | use | times the state |
 //! | --- | --: |
@@ -39,26 +43,28 @@
 //! * **An install** adds the new database while the old one still exists.
 //! * **Deleted rows keep their space for a while**, so count the state at its earlier size.
 //!
-//! The store notices deletes only when it measures the state: at a snapshot, or after entries as large as the database. If the state has
-//! halved, the store then compacts the whole database; otherwise compaction drops deleted rows as it reaches them. A full compaction reads
-//! every file and runs alone, so on a large state it can stall writes, and a shutdown waits for it. To free the space at once, call
+//! The store notices deletes only when it measures the state: at a snapshot, or after entries as large as the
+//! database. If the state has halved, the store then compacts the whole database; otherwise compaction drops
+//! deleted rows as it reaches them. A full compaction reads every file and runs alone, so on a large state it
+//! can stall writes, and a shutdown waits for it. To free the space at once, call
 //! [`Raft::snapshot`](openconsensus::Raft::snapshot).
 //!
 //! # Durability
 //!
-//! `apply` writes to a buffer in memory. The Raft log is the only journal; fjall's own stays empty. The store flushes the buffer when
-//! it is [full](Options::write_buffer_bytes), before the node purges its log, for a snapshot, and when dropped.
-//! A flush adds rows, sessions and the applied state to the tree in one atomic, fsynced step. So a crash rolls all
-//! three back to the same entry, and the node replays the log from there.
+//! `apply` writes to a buffer in memory. The Raft log is the only journal; fjall's own stays empty. The store
+//! flushes the buffer when it is [full](Options::write_buffer_bytes), before the node purges its log, for a
+//! snapshot, and when dropped. A flush adds rows, sessions and the applied state to the tree in one atomic,
+//! fsynced step. So a crash rolls all three back to the same entry, and the node replays the log from there.
 //!
-//! On Linux, flushes and compactions fsync their files in parts, so that the fsyncs of the log do not wait long.
+//! On Linux, flushes and compactions fsync their files in parts, so that the fsyncs of the log do not wait
+//! long.
 //!
 //! Installing a snapshot streams it into a new database, and then switches to that atomically.
 //!
 //! # Corruption
 //!
-//! Opening verifies the header, fjall's manifests, and the table of contents of each file. fjall verifies each block that it reads from
-//! disk. So **a read returns the bytes that were written, or an error**.
+//! Opening verifies the header, fjall's manifests, and the table of contents of each file. fjall verifies
+//! each block that it reads from disk. So **a read returns the bytes that were written, or an error**.
 //!
 //! | corruption of | result |
 //! | --- | --- |
@@ -71,9 +77,10 @@
 //!
 //! # Upgrades and rollbacks
 //!
-//! Intact data that this program cannot read is [`OpenError::UnsupportedFormat`], and stays unchanged. The causes are a newer format or
-//! schema version, another codec, an undecodable log entry, or rows in an undeclared table. Installing such a snapshot fails with
-//! [`Unsupported`](std::io::ErrorKind::Unsupported) and leaves the state unchanged.
+//! Intact data that this program cannot read is [`OpenError::UnsupportedFormat`], and stays unchanged. The
+//! causes are a newer format or schema version, another codec, an undecodable log entry, or rows in an
+//! undeclared table. Installing such a snapshot fails with [`Unsupported`](std::io::ErrorKind::Unsupported)
+//! and leaves the state unchanged.
 
 #![forbid(unsafe_code)]
 

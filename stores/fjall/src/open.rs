@@ -15,15 +15,17 @@ use crate::state_machine::{Checked, FjallStateMachine};
 /// The log and the state machine of a node.
 pub type Stores<C, A, K = MessagePackCodec> = (WalLog<C, K>, FjallStateMachine<C, A>);
 
-/// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the state in `state.fjall/`, and `snapshots/`. Uses
-/// [`MessagePackCodec`] and the default [`Options`]. Blocks.
+/// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the state in `state.fjall/`,
+/// and `snapshots/`. Uses [`MessagePackCodec`] and the default [`Options`]. Blocks.
 ///
 /// # Errors
 ///
-/// See [`OpenError`]. Log and state must belong to `identity` and to each other: it is an error if one is missing, if the state has
-/// applied entries that the log never had, or if the log is purged beyond the state. Rejected stores keep their data unchanged.
+/// See [`OpenError`]. Log and state must belong to `identity` and to each other: it is an error if one is
+/// missing, if the state has applied entries that the log never had, or if the log is purged beyond the
+/// state. Rejected stores keep their data unchanged.
 ///
-/// A state that has never been flushed is empty, so without its log it opens as a new store. The node's peers reject that store.
+/// A state that has never been flushed is empty, so without its log it opens as a new store. The node's peers
+/// reject that store.
 pub fn open<C: StoredConfig, A: Application<C>>(
     dir: impl AsRef<Path>,
     identity: &Identity,
@@ -32,8 +34,8 @@ pub fn open<C: StoredConfig, A: Application<C>>(
     open_with(dir, identity, application, MessagePackCodec, &Options::default())
 }
 
-/// As [`open`], with options and any codec. The codec encodes commands, responses, node ids and memberships. The stores record its name,
-/// and open with no other.
+/// As [`open`], with options and any codec. The codec encodes commands, responses, node ids and memberships.
+/// The stores record its name, and open with no other.
 ///
 /// # Errors
 ///

@@ -8,9 +8,11 @@ use openconsensus::{AppliedState, LogId, TypeConfig};
 
 use crate::tables::Tables;
 
-/// Reads the state of a [`FjallStateMachine`](crate::FjallStateMachine) concurrently with `apply`. Cheap to clone.
+/// Reads the state of a [`FjallStateMachine`](crate::FjallStateMachine) concurrently with `apply`. Cheap to
+/// clone.
 ///
-/// A view is linearizable if it is taken after [`Raft::read`](openconsensus::Raft::read) has returned on the same node.
+/// A view is linearizable if it is taken after [`Raft::read`](openconsensus::Raft::read) has returned on the
+/// same node.
 #[derive(Clone, Debug)]
 pub struct StateReader<C: TypeConfig> {
     /// `None` unless the state machine is open.
@@ -22,7 +24,8 @@ impl<C: TypeConfig> StateReader<C> {
         Self { latest: Arc::default() }
     }
 
-    /// Returns a consistent view with every batch that has been applied. It never waits for `apply` or the disk.
+    /// Returns a consistent view with every batch that has been applied. It never waits for `apply` or the
+    /// disk.
     ///
     /// Drop it soon: it holds write buffers and obsolete files, and keeps the directory locked.
     ///

@@ -29,10 +29,11 @@ use crate::reader::StateReader;
 pub(crate) use checked::Checked;
 use state::State;
 
-/// A durable state machine that runs an [`Application`] on a fjall database and a directory of snapshots. See the crate documentation
-/// for [durability](crate#durability) and [corruption](crate#corruption).
+/// A durable state machine that runs an [`Application`] on a fjall database and a directory of snapshots. See
+/// the crate documentation for [durability](crate#durability) and [corruption](crate#corruption).
 ///
-/// Dropping it completes the queued calls, flushes the write buffer, cancels snapshot builds, and waits for a running compaction.
+/// Dropping it completes the queued calls, flushes the write buffer, cancels snapshot builds, and waits for a
+/// running compaction.
 pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
     thread: StateThread<State<C, A>>,
     reader: StateReader<C>,
@@ -45,8 +46,8 @@ pub struct FjallStateMachine<C: SendConfig, A: Application<C>> {
 }
 
 impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
-    /// Opens or creates only the state machine, in the directories `path` and `snapshots`. Blocks. [`open`](crate::open) also opens a
-    /// log; with another log, call [`check_log`](Self::check_log).
+    /// Opens or creates only the state machine, in the directories `path` and `snapshots`. Blocks.
+    /// [`open`](crate::open) also opens a log; with another log, call [`check_log`](Self::check_log).
     ///
     /// A corrupt or missing snapshot is only logged: the node builds a new one.
     ///
@@ -89,7 +90,8 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
         move |error| handle.stop_and_fail(error)
     }
 
-    /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
+    /// Returns a reader of the state. Call it before passing the state machine to
+    /// [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<C> {
         self.reader.clone()
     }
@@ -101,7 +103,8 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
     ///
     /// # Errors
     ///
-    /// The state is in use, `fill` fails or panics, or this program cannot load the sessions. The store then fails, and keeps none of it.
+    /// The state is in use, `fill` fails or panics, or this program cannot load the sessions. The store then
+    /// fails, and keeps none of it.
     pub fn import(
         &mut self,
         applied: AppliedState<C>,
@@ -113,12 +116,14 @@ impl<C: SendConfig, A: Application<C>> FjallStateMachine<C, A> {
 
     /// Checks that a separately opened log belongs to this state, as [`open`](crate::open) does.
     ///
-    /// `log` identifies it in errors, and `found` is the result of its [`load`](openconsensus::RaftLogStorage::load). If there is no
-    /// log yet, pass `None` before creating one.
+    /// `log` identifies it in errors, and `found` is the result of its
+    /// [`load`](openconsensus::RaftLogStorage::load). If there is no log yet, pass `None` before creating
+    /// one.
     ///
     /// # Errors
     ///
-    /// [`OpenError::Damaged`] if the state has applied entries that the log never had, or the log is purged beyond the state.
+    /// [`OpenError::Damaged`] if the state has applied entries that the log never had, or the log is purged
+    /// beyond the state.
     pub fn check_log(&self, log: impl AsRef<Path>, found: Option<&LogState<C>>) -> Result<(), OpenError> {
         self.opened.check_log(&self.path, log.as_ref(), found)
     }

@@ -13,10 +13,12 @@ use crate::health::Health;
 use crate::keys::{Span, Table};
 use crate::rows::{Direction, Layer, Rows};
 
-/// The tables at one moment. [`Transaction`](crate::Transaction) and [`StateView`](crate::StateView) dereference to it.
+/// The tables at one moment. [`Transaction`](crate::Transaction) and [`StateView`](crate::StateView)
+/// dereference to it.
 ///
-/// The calling thread reads uncached blocks from disk. A read fails if [`Application::tables`](crate::Application::tables) does not
-/// declare its table, on an I/O error, and on [corruption](crate#corruption).
+/// The calling thread reads uncached blocks from disk. A read fails if
+/// [`Application::tables`](crate::Application::tables) does not declare its table, on an I/O error, and on
+/// [corruption](crate#corruption).
 pub struct Tables {
     pub(crate) layers: Arc<Layers>,
     /// Buffered changes of later batches are invisible.

@@ -22,7 +22,8 @@ use crate::v1::{MEMBERSHIP, MembershipV1, decode};
 pub struct Options {
     /// The same random id for all members. Optional if the node is the only member.
     pub cluster_id: Option<ClusterId>,
-    /// The node's id, as displayed. Needed only if the application stored something else in [`Identity::node`].
+    /// The node's id, as displayed. Needed only if the application stored something else in
+    /// [`Identity::node`].
     pub node: Option<String>,
 }
 
@@ -46,7 +47,8 @@ pub struct Report {
 
 /// Migrates the data directory of a stopped node: `state.redb`, `snapshots/`, and `log/` or `log.redb`.
 ///
-/// Blocks. Call it again after a crash or an error. A directory in the current format is verified and left unchanged.
+/// Blocks. Call it again after a crash or an error. A directory in the current format is verified and left
+/// unchanged.
 ///
 /// # Errors
 ///
@@ -63,8 +65,8 @@ pub fn migrate<C: StoredConfig>(dir: impl AsRef<Path>, options: &Options) -> Res
         return Ok(report(dir, node, was_resumed));
     }
     let old = OldNode::<C>::open(database, dir)?;
-    // Clean up, since a failed conversion may have filled the disk. Report the conversion's error rather than the
-    // cleanup's.
+    // Clean up, since a failed conversion may have filled the disk. Report the conversion's error rather than
+    // the cleanup's.
     let (node, skipped_snapshots) = old.stage(dir, options).inspect_err(|_| drop(swap::clean(dir)))?;
     Swap::forward(dir).finish()?;
     Ok(Report { skipped_snapshots, ..report(dir, node, true) })
@@ -106,7 +108,8 @@ pub fn undo<C: StoredConfig>(dir: impl AsRef<Path>) -> Result<(), MigrateError> 
     Ok(Swap::backward(dir).finish()?)
 }
 
-/// Whether [`migrate`] or [`undo`] stopped while moving files. The stores cannot be opened until either is called again.
+/// Whether [`migrate`] or [`undo`] stopped while moving files. The stores cannot be opened until either is
+/// called again.
 pub fn is_interrupted(dir: impl AsRef<Path>) -> bool {
     Swap::forward(dir.as_ref()).is_interrupted() || Swap::backward(dir.as_ref()).is_interrupted()
 }

@@ -5,9 +5,11 @@ use std::hash::{BuildHasher, RandomState};
 
 use openconsensus::{ClusterId, StoreId};
 
-/// The store id that a migration gives `node`: the 128-bit FNV-1a hash of the displayed node id and the cluster id.
+/// The store id that a migration gives `node`: the 128-bit FNV-1a hash of the displayed node id and the
+/// cluster id.
 ///
-/// Every member computes it for every other member, possibly with another release of this crate, so it never changes.
+/// Every member computes it for every other member, possibly with another release of this crate, so it never
+/// changes.
 pub fn store_id(cluster: ClusterId, node: impl Display) -> StoreId {
     const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = (1 << 88) + 0x13b;

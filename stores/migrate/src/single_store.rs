@@ -51,8 +51,8 @@ pub fn migrate_wal_with_codec<C: TypeConfig, K: EntryCodec<C>>(
     publish(to.as_ref(), cluster, |path| old.convert_wal::<K>(path, store_id(cluster, node), membership))
 }
 
-/// Converts a redb state file and its snapshot directory into `state.redb` and `snapshots/` in the new directory `to`.
-/// Returns the names of corrupt snapshots, which are skipped.
+/// Converts a redb state file and its snapshot directory into `state.redb` and `snapshots/` in the new
+/// directory `to`. Returns the names of corrupt snapshots, which are skipped.
 ///
 /// Blocks. The old files stay unchanged, and `to` appears complete or not at all.
 ///

@@ -1,4 +1,5 @@
-//! Converts a snapshot file to format 3. Only the header differs, and with it the checksum that ends the file.
+//! Converts a snapshot file to format 3. Only the header differs, and with it the checksum that ends the
+//! file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -45,8 +45,8 @@ impl<C: StoredConfig> OldState<C> {
         self.snapshot.as_ref().map_or(LogId::ZERO, |(_, _, applied, _)| applied.last_applied)
     }
 
-    /// Writes `state.redb` and `snapshots/` into the directory `to`. Returns the names of corrupt snapshots, which are
-    /// skipped because the state contains all their data.
+    /// Writes `state.redb` and `snapshots/` into the directory `to`. Returns the names of corrupt snapshots,
+    /// which are skipped because the state contains all their data.
     pub(crate) fn convert(
         &self,
         snapshots: &Path,

@@ -1,8 +1,8 @@
 //! Exchanges the stores of a data directory for those in a subdirectory, in steps that can be resumed.
 //!
-//! The old state moves out first, and the new state moves in last. In between, no release can start: none opens a log
-//! without its state, and a placeholder directory named `state.redb` prevents treating the node as new while its log is
-//! moving.
+//! The old state moves out first, and the new state moves in last. In between, no release can start: none
+//! opens a log without its state, and a placeholder directory named `state.redb` prevents treating the node
+//! as new while its log is moving.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -47,8 +47,8 @@ impl Swap {
         clean(&self.dir)
     }
 
-    /// Performs the next step durably. The step is derived from the files alone, so a crash needs no journal. Returns
-    /// `false` when done.
+    /// Performs the next step durably. The step is derived from the files alone, so a crash needs no journal.
+    /// Returns `false` when done.
     pub(crate) fn step(&self) -> io::Result<bool> {
         let Self { dir, incoming, outgoing } = self;
         let has = |dir: &Path, name| dir.join(name).try_exists();
@@ -96,8 +96,8 @@ pub(crate) fn remove_all(dir: &Path) -> Result<(), OpenError> {
     if dir.try_exists().at(dir)? { fs::remove_dir_all(dir).at(dir) } else { Ok(()) }
 }
 
-/// Makes the stores in `dir` durable, wherever they are. The next step relies on the previous one, which a killed process may have left
-/// unsynced.
+/// Makes the stores in `dir` durable, wherever they are. The next step relies on the previous one, which a
+/// killed process may have left unsynced.
 pub(crate) fn sync_stores(dir: &Path) -> io::Result<()> {
     for path in [STATE, SNAPSHOTS, WAL, REDB_LOG, STAGING, BACKUP, UNDONE].map(|name| dir.join(name)) {
         if path.try_exists()? {

@@ -1,4 +1,5 @@
-//! Tests on data that the release of format 1 wrote. The directory `golden` has the archives and their generators.
+//! Tests on data that the release of format 1 wrote. The directory `golden` has the archives and their
+//! generators.
 
 mod content;
 mod crashes;
@@ -25,7 +26,8 @@ fn unpack(archive: &str) -> TempDir {
     dir
 }
 
-/// The files of both archives. Unpacked once, before any test takes a lock that the child process would inherit.
+/// The files of both archives. Unpacked once, before any test takes a lock that the child process would
+/// inherit.
 static GOLDEN: std::sync::LazyLock<Files> = std::sync::LazyLock::new(|| {
     ["format-1", "histories"].into_iter().flat_map(|name| files(unpack(name).path())).collect()
 });

@@ -43,7 +43,8 @@ impl<C: TypeConfig<NodeId: Serialize + DeserializeOwned, Node: Serialize + Deser
         if nodes.is_empty() {
             return Ok(Membership::default());
         }
-        // Former members are left out: replicas have purged different prefixes, and must convert an entry identically.
+        // Former members are left out: replicas have purged different prefixes, and must convert an entry
+        // identically.
         let stores: BTreeMap<_, _> = nodes.keys().map(|id| (*id, store_id(cluster, id))).collect();
         let goal = BTreeSet::<C::NodeId>::new();
         // The serialized form is the only public constructor of a joint membership.

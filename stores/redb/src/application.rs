@@ -17,8 +17,9 @@ use crate::scope::Scope;
 
 /// The application's part of a state machine: its tables, and the effect of its commands on them.
 ///
-/// [`RedbStateMachine`](crate::RedbStateMachine) provides transactions, the applied state, sessions, snapshots and recovery.
-/// [`RedbGroups`](crate::RedbGroups) does so for many Raft groups, each with its own copy of the tables.
+/// [`RedbStateMachine`](crate::RedbStateMachine) provides transactions, the applied state, sessions,
+/// snapshots and recovery. [`RedbGroups`](crate::RedbGroups) does so for many Raft groups, each with its own
+/// copy of the tables.
 ///
 /// ```
 /// use openconsensus::{ApplyBatch, TypeConfig};
@@ -67,25 +68,28 @@ pub trait Application<C: TypeConfig>: Send + 'static {
     /// A later version may add tables. They start empty, and prevent a rollback only once they have rows.
     fn tables(&self) -> Vec<StateTable>;
 
-    /// Applies the commands of a batch in order, and returns one response for each. A batch may have no commands. Runs on the state
-    /// machine's thread, one batch at a time, and may block.
+    /// Applies the commands of a batch in order, and returns one response for each. A batch may have no
+    /// commands. Runs on the state machine's thread, one batch at a time, and may block.
     ///
-    /// It must be deterministic: on every node and in every deployed version, the result depends only on the tables and the batch.
+    /// It must be deterministic: on every node and in every deployed version, the result depends only on the
+    /// tables and the batch.
     ///
     /// # Errors
     ///
-    /// An error stops the node. It rolls back this batch and any earlier ones that no reader has seen; the node applies them again
-    /// after a restart. Report an invalid command in its response, not as an error.
+    /// An error stops the node. It rolls back this batch and any earlier ones that no reader has seen; the
+    /// node applies them again after a restart. Report an invalid command in its response, not as an error.
     ///
-    /// In [`RedbGroups`](crate::RedbGroups), an error or panic rolls back only this batch and stops only its group. The batches of
-    /// other groups in the same transaction are then applied again, so effects outside the tables must tolerate a repeat.
+    /// In [`RedbGroups`](crate::RedbGroups), an error or panic rolls back only this batch and stops only its
+    /// group. The batches of other groups in the same transaction are then applied again, so effects outside
+    /// the tables must tolerate a repeat.
     fn apply(
         &self,
         transaction: &Transaction<'_>,
         batch: &ApplyBatch<C>,
     ) -> Result<Vec<C::Response>, BoxError>;
 
-    /// Has [comparisons](openconsensus::guide::failures#what-is-compared) digest decoded rows rather than their bytes.
+    /// Has [comparisons](openconsensus::guide::failures#what-is-compared) digest decoded rows rather than
+    /// their bytes.
     fn row_digest(&self) -> Option<RowDigest> {
         None
     }
@@ -108,8 +112,8 @@ pub(crate) fn apply_batch<C: TypeConfig>(
 /// The prefix of the store's own tables, which applications must not use.
 const RESERVED: &str = "openconsensus.";
 
-/// The write transaction in which batches are applied. It opens only the tables of [`Application::tables`], because snapshots
-/// contain no others.
+/// The write transaction in which batches are applied. It opens only the tables of [`Application::tables`],
+/// because snapshots contain no others.
 pub struct Transaction<'a> {
     transaction: &'a WriteTransaction,
     tables: &'a [StateTable],
@@ -191,10 +195,11 @@ impl StateTable {
 
     /// Confirms that the table's types encode their values as they did with redb 4.
     ///
-    /// redb 5 has changed the encoding of `Option` of `&str`, `String`, `bool` and `char`, and cannot detect one inside a [`Value`]
-    /// of your own. So if a table has such a key or value type, the store rejects the databases and snapshots that redb 4 wrote.
-    /// Change each such `Option<T>` in your implementation to `Option<Legacy<T>>`, with redb's [`Legacy`](redb::Legacy). Then call
-    /// this, also if there was none, and keep the call for as long as the table exists.
+    /// redb 5 has changed the encoding of `Option` of `&str`, `String`, `bool` and `char`, and cannot detect
+    /// one inside a [`Value`] of your own. So if a table has such a key or value type, the store rejects the
+    /// databases and snapshots that redb 4 wrote. Change each such `Option<T>` in your implementation to
+    /// `Option<Legacy<T>>`, with redb's [`Legacy`](redb::Legacy). Then call this, also if there was none, and
+    /// keep the call for as long as the table exists.
     #[must_use]
     pub fn with_legacy_encoding(mut self) -> Self {
         if self.encoding == Encoding::Redb5 {

@@ -1,7 +1,7 @@
 //! Group commit: the jobs of many callers share the transactions and fsyncs of one database.
 //!
-//! [`RedbGroups`](crate::RedbGroups) is built on it. Use it directly if your Raft groups need a table layout of their own, such as
-//! shared tables for splits that copy no data.
+//! [`RedbGroups`](crate::RedbGroups) is built on it. Use it directly if your Raft groups need a table layout
+//! of their own, such as shared tables for splits that copy no data.
 
 mod fault;
 
@@ -16,14 +16,17 @@ use redb::{Database, Durability, WriteTransaction};
 use crate::error::io_error;
 pub use fault::Fault;
 
-/// Runs the jobs of a [`GroupCommit`]. Each round of jobs gets one call of each method, in the order below; only `write` may repeat.
+/// Runs the jobs of a [`GroupCommit`]. Each round of jobs gets one call of each method, in the order below;
+/// only `write` may repeat.
 pub trait Committer: Send + 'static {
     /// A write, and the means to respond to its caller.
     type Job: Send + 'static;
 
-    /// Whether to fsync this round, which also makes all earlier rounds durable. It may reject jobs by removing them.
+    /// Whether to fsync this round, which also makes all earlier rounds durable. It may reject jobs by
+    /// removing them.
     ///
-    /// If a round was not fsynced, a round without jobs follows when the writer is idle or is dropped. Returning `false` skips it.
+    /// If a round was not fsynced, a round without jobs follows when the writer is idle or is dropped.
+    /// Returning `false` skips it.
     fn needs_fsync(&mut self, jobs: &mut Vec<Self::Job>) -> bool;
 
     /// Runs the jobs in `transaction`.
@@ -54,9 +57,11 @@ pub enum Attempt {
 
 /// The single writer of a database. It runs all queued jobs in one transaction, in order.
 ///
-/// Each fsync also saves redb's allocator state, about 64 KiB per GiB of file, so that recovery from a crash does not scan the file.
+/// Each fsync also saves redb's allocator state, about 64 KiB per GiB of file, so that recovery from a crash
+/// does not scan the file.
 ///
-/// It commits nothing once its [`Fault`] is set, and sets it if its thread panics. Dropping it completes the queued jobs.
+/// It commits nothing once its [`Fault`] is set, and sets it if its thread panics. Dropping it completes the
+/// queued jobs.
 pub struct GroupCommit<W: Committer> {
     runner: Runner<W>,
 }
@@ -86,7 +91,8 @@ impl<W: Committer> GroupCommit<W> {
         Ok(Self { runner: Runner::Thread(Some((jobs, thread))) })
     }
 
-    /// A writer without a thread, for deterministic simulations: [`submit`](Self::submit) runs each job as its own round.
+    /// A writer without a thread, for deterministic simulations: [`submit`](Self::submit) runs each job as
+    /// its own round.
     pub fn inline(database: Arc<Database>, fault: Fault, committer: W) -> Self {
         Self { runner: Runner::Inline(Mutex::new(Rounds { committer, database, fault, is_synced: true })) }
     }
@@ -158,7 +164,8 @@ impl<W: Committer> Rounds<W> {
             self.fault.check()?;
             let mut transaction = self.database.begin_write().map_err(io_error)?;
             if is_durable {
-                // Also commits in two phases. Otherwise recovery would take a flipped bit in this commit for a torn write, and roll it back.
+                // Also commits in two phases. Otherwise recovery would take a flipped bit in this commit for
+                // a torn write, and roll it back.
                 transaction.set_quick_repair(true);
             } else {
                 transaction.set_durability(Durability::None).map_err(io_error)?;

@@ -36,30 +36,34 @@ pub use options::GroupsOptions;
 use pool::{Pool, catch_panic};
 use states::States;
 
-/// Durable [`Groups`] for a [`Host`](openconsensus::Host): one write-ahead log, and one database in which each group has its own copy
-/// of an [`Application`]'s tables.
+/// Durable [`Groups`] for a [`Host`](openconsensus::Host): one write-ahead log, and one database in which
+/// each group has its own copy of an [`Application`]'s tables.
 ///
-/// - **Threads.** It runs nine by default, however many groups there are: three for the log, one that writes the database, one for
-///   short reads and snapshot transfers, and the [snapshot threads](GroupsOptions::snapshot_threads).
-/// - **Group commit.** The pending batches of all groups share one transaction, and all groups share each fsync. Readers never wait
-///   for the writer.
-/// - **Failures.** An `apply` that fails or panics stops only its group, but a slow one delays all. A disk error or a corrupt page
-///   stops all groups; drop the store and open it again.
-/// - **Removal** survives a crash at any point. A removed node id is remembered, and never [invited](Groups::invited) again.
-/// - **On a nearly full disk**, a removal first deletes the group's snapshots, and may then use the space that
-///   [`free_bytes_min`](crate::Options::free_bytes_min) reserves. It fails with [`StorageFull`](io::ErrorKind::StorageFull) only if the
-///   pending writes of all groups still do not fit. The group's pages are reused, but only [`compact`](crate::compact()) shrinks the file.
+/// - **Threads.** It runs nine by default, however many groups there are: three for the log, one that writes
+///   the database, one for short reads and snapshot transfers, and the [snapshot
+///   threads](GroupsOptions::snapshot_threads).
+/// - **Group commit.** The pending batches of all groups share one transaction, and all groups share each
+///   fsync. Readers never wait for the writer.
+/// - **Failures.** An `apply` that fails or panics stops only its group, but a slow one delays all. A disk
+///   error or a corrupt page stops all groups; drop the store and open it again.
+/// - **Removal** survives a crash at any point. A removed node id is remembered, and never
+///   [invited](Groups::invited) again.
+/// - **On a nearly full disk**, a removal first deletes the group's snapshots, and may then use the space
+///   that [`free_bytes_min`](crate::Options::free_bytes_min) reserves. It fails with
+///   [`StorageFull`](io::ErrorKind::StorageFull) only if the pending writes of all groups still do not fit.
+///   The group's pages are reused, but only [`compact`](crate::compact()) shrinks the file.
 ///
-/// [Durability](crate#durability), [corruption](crate#corruption) and [upgrades](crate#upgrades-and-rollbacks) are as for a single
-/// node, and snapshots and [backups](crate::Backup) have the same format. See [the guide](openconsensus::guide::groups).
+/// [Durability](crate#durability), [corruption](crate#corruption) and
+/// [upgrades](crate#upgrades-and-rollbacks) are as for a single node, and snapshots and
+/// [backups](crate::Backup) have the same format. See [the guide](openconsensus::guide::groups).
 ///
-/// Cheap to clone. Dropping the last state machine fsyncs the database. Dropping the last clone and log too closes the files, even if
-/// readers remain.
+/// Cheap to clone. Dropping the last state machine fsyncs the database. Dropping the last clone and log too
+/// closes the files, even if readers remain.
 #[doc(alias = "Multi-Raft")]
 pub struct RedbGroups<C: SendConfig, K: EntryCodec<C>>(Arc<Lifecycle<C, K, RedbBackend<C>>>);
 
-/// Shared by the handles and the state machines. The threads are declared first, so that they stop before `states`
-/// closes.
+/// Shared by the handles and the state machines. The threads are declared first, so that they stop before
+/// `states` closes.
 struct Store<C: SendConfig> {
     /// Builds and loads snapshots.
     pool: Pool,
@@ -73,14 +77,16 @@ struct Store<C: SendConfig> {
 }
 
 impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
-    /// Opens or creates the stores of a host in `dir`: the log in `log/`, the database `groups.redb`, and `snapshots/`. Blocks while it
-    /// verifies them. `identity` names the host.
+    /// Opens or creates the stores of a host in `dir`: the log in `log/`, the database `groups.redb`, and
+    /// `snapshots/`. Blocks while it verifies them. `identity` names the host.
     ///
-    /// `codec` encodes commands, responses, node ids and memberships. The stores record its name, and open with no other codec.
+    /// `codec` encodes commands, responses, node ids and memberships. The stores record its name, and open
+    /// with no other codec.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`]. It checks every group, and that log and database belong to each other, before it writes to either.
+    /// See [`OpenError`]. It checks every group, and that log and database belong to each other, before it
+    /// writes to either.
     ///
     /// # Panics
     ///
@@ -131,7 +137,8 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         )
     }
 
-    /// A reader of `group`, if it has a node here. It stays valid across restarts of that node, until the node is removed.
+    /// A reader of `group`, if it has a node here. It stays valid across restarts of that node, until the
+    /// node is removed.
     pub fn reader(&self, group: GroupId) -> Option<StateReader<C>> {
         let RedbBackend(store) = self.0.backend();
         lock(&store.replicas).get(&group).map(|replica| store.states.reader(replica))
@@ -147,7 +154,8 @@ impl<C: SendConfig, K: EntryCodec<C>> RedbGroups<C, K> {
         self.0.ids().deployment
     }
 
-    /// Options for [`Host::start_with`](openconsensus::Host::start_with) with the store id and the deployment id.
+    /// Options for [`Host::start_with`](openconsensus::Host::start_with) with the store id and the deployment
+    /// id.
     pub fn host_options(&self) -> HostOptions {
         self.0.host_options()
     }
@@ -175,8 +183,9 @@ impl<C: SendConfig, K: EntryCodec<C>> Groups<C> for RedbGroups<C, K> {
         Some(self.0.owner())
     }
 
-    /// Unlike an invitation and `Host::open`, this call may reuse the id of a removed node, for example to restore a backup. The node gets a new store
-    /// id, so its former group does not mistake it for the old one.
+    /// Unlike an invitation and `Host::open`, this call may reuse the id of a removed node, for example to
+    /// restore a backup. The node gets a new store id, so its former group does not mistake it for the old
+    /// one.
     async fn open(&self, group: GroupId, id: C::NodeId) -> io::Result<(WalLog<C, K>, GroupStateMachine<C>)> {
         self.0.open(group, id, &[]).await
     }

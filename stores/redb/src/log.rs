@@ -28,7 +28,8 @@ use reader::ReadWorker;
 
 /// A durable Raft log in one redb file.
 ///
-/// Each write is one atomic transaction, fsynced before it is acknowledged. The store has one thread for writes and one for reads.
+/// Each write is one atomic transaction, fsynced before it is acknowledged. The store has one thread for
+/// writes and one for reads.
 ///
 /// Dropping it completes the queued calls and closes the file. Remaining readers then return errors.
 pub struct RedbLog<C: SendConfig> {
@@ -89,8 +90,9 @@ impl<C: SendConfig> RedbLog<C> {
         Ok(Self { writer, read_worker, state, codec, identity, integrity })
     }
 
-    /// Calls `callback` once the log notices that its file was deleted, moved or replaced: before it completes another write, or within
-    /// about a second if it is idle. All later writes fail in any case; the callback lets an idle node stop too.
+    /// Calls `callback` once the log notices that its file was deleted, moved or replaced: before it
+    /// completes another write, or within about a second if it is idle. All later writes fail in any case;
+    /// the callback lets an idle node stop too.
     ///
     /// It must neither block nor own the log.
     pub fn on_lost_files(&self, callback: impl FnOnce(io::Error) + Send + 'static) {

@@ -20,7 +20,8 @@ use crate::state_machine::{CheckedState, RedbStateMachine};
 /// The log and the state machine of a node.
 pub type Stores<C, A, K> = (WalLog<C, K>, RedbStateMachine<C, A>);
 
-/// Opens or creates the stores of a node in one directory: a log, the state in `state.redb`, and `snapshots/`.
+/// Opens or creates the stores of a node in one directory: a log, the state in `state.redb`, and
+/// `snapshots/`.
 ///
 /// ```
 /// use openconsensus::MessagePackCodec;
@@ -44,8 +45,8 @@ pub struct StoresBuilder<K> {
 impl<K> StoresBuilder<K> {
     /// The stores of the node `identity` in `dir`, with the default options.
     ///
-    /// The codec encodes commands, responses, node ids and memberships: use `MessagePackCodec` for a new application. The stores
-    /// record its name, and open with no other.
+    /// The codec encodes commands, responses, node ids and memberships: use `MessagePackCodec` for a new
+    /// application. The stores record its name, and open with no other.
     pub fn with_codec(dir: impl AsRef<Path>, identity: &Identity, _codec: K) -> Self {
         let (dir, identity) = (dir.as_ref().into(), identity.clone());
         Self { dir, identity, wal: WalOptions::default(), options: Options::default(), codec: PhantomData }
@@ -65,9 +66,9 @@ impl<K> StoresBuilder<K> {
     ///
     /// # Errors
     ///
-    /// See [`OpenError`]. Log and state must belong to the identity and to each other: it is an error if one is missing, if the state
-    /// has applied entries that the log never had, or if the log is purged beyond the state. Both are checked before either is written,
-    /// so rejected stores stay unchanged.
+    /// See [`OpenError`]. Log and state must belong to the identity and to each other: it is an error if one
+    /// is missing, if the state has applied entries that the log never had, or if the log is purged beyond
+    /// the state. Both are checked before either is written, so rejected stores stay unchanged.
     pub fn open<C: SendConfig, A: Application<C>>(&self, application: A) -> Result<Stores<C, A, K>, OpenError>
     where
         K: EntryCodec<C>,
@@ -81,7 +82,8 @@ impl<K> StoresBuilder<K> {
         Ok((log, state))
     }
 
-    /// As [`open`](Self::open), with the log in the redb database `log.redb`. That is a single file, but slower.
+    /// As [`open`](Self::open), with the log in the redb database `log.redb`. That is a single file, but
+    /// slower.
     ///
     /// # Errors
     ///

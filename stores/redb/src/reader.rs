@@ -17,11 +17,11 @@ use crate::scope::Scope;
 use crate::state_machine::records::get_applied;
 use crate::verified::Integrity;
 
-/// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine), or of a group in [`RedbGroups`](crate::RedbGroups),
-/// concurrently with `apply`. Cheap to clone.
+/// Reads the state of a [`RedbStateMachine`](crate::RedbStateMachine), or of a group in
+/// [`RedbGroups`](crate::RedbGroups), concurrently with `apply`. Cheap to clone.
 ///
-/// A view is linearizable if it is taken after [`Raft::read`](openconsensus::Raft::read) has returned on the same node. The calling
-/// thread reads uncached pages from disk, and [verifies](crate#corruption) them.
+/// A view is linearizable if it is taken after [`Raft::read`](openconsensus::Raft::read) has returned on the
+/// same node. The calling thread reads uncached pages from disk, and [verifies](crate#corruption) them.
 ///
 /// A reader does not keep its store alive: reads fail once the store is closed, or the group is removed.
 pub struct StateReader<C: SendConfig> {
@@ -58,7 +58,8 @@ impl<C: SendConfig> StateReader<C> {
 
     /// Returns a consistent view of the current state. Drop it soon: it prevents the reuse of its pages.
     ///
-    /// If applied batches are still in an open transaction, it blocks until the state machine has committed that.
+    /// If applied batches are still in an open transaction, it blocks until the state machine has committed
+    /// that.
     pub fn view(&self) -> io::Result<StateView<C>> {
         if let Some(committed) = self.commit_pending() {
             block_on(committed)?;

@@ -1,4 +1,5 @@
-//! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a snapshot directory.
+//! `RedbStateMachine`: any [`Application`] as a durable state machine, in one redb file and a snapshot
+//! directory.
 
 mod checked;
 pub(crate) mod content;
@@ -40,8 +41,8 @@ use state::State;
 
 /// A durable state machine that runs an [`Application`], in one redb file and a directory of snapshots.
 ///
-/// It commits the effects of a batch, the sessions and the applied state in one transaction. See the crate documentation for
-/// [durability](crate#durability) and [corruption](crate#corruption).
+/// It commits the effects of a batch, the sessions and the applied state in one transaction. See the crate
+/// documentation for [durability](crate#durability) and [corruption](crate#corruption).
 ///
 /// Dropping it completes the queued calls, fsyncs the state and closes the file, even if readers remain.
 pub struct RedbStateMachine<C: SendConfig, A: Application<C>> {
@@ -125,7 +126,8 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         move |error| handle.stop_and_fail(error)
     }
 
-    /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
+    /// Returns a reader of the state. Call it before passing the state machine to
+    /// [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<C> {
         self.reader.clone()
     }
@@ -137,7 +139,8 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
     ///
     /// # Errors
     ///
-    /// The state is in use, `fill` fails or panics, or this program cannot load the sessions. The store then fails, and keeps none of it.
+    /// The state is in use, `fill` fails or panics, or this program cannot load the sessions. The store then
+    /// fails, and keeps none of it.
     pub fn import(
         &mut self,
         applied: AppliedState<C>,
@@ -147,14 +150,17 @@ impl<C: SendConfig, A: Application<C>> RedbStateMachine<C, A> {
         self.thread.handle().call(move |state| state.import(applied, sessions, fill))
     }
 
-    /// Checks that a separately opened log belongs to this state, as [`StoresBuilder`](crate::StoresBuilder) does.
+    /// Checks that a separately opened log belongs to this state, as [`StoresBuilder`](crate::StoresBuilder)
+    /// does.
     ///
-    /// `log` identifies it in errors, and `found` is the result of its [`load`](openconsensus::RaftLogStorage::load). If there is no
-    /// log yet, pass `None` before creating one.
+    /// `log` identifies it in errors, and `found` is the result of its
+    /// [`load`](openconsensus::RaftLogStorage::load). If there is no log yet, pass `None` before creating
+    /// one.
     ///
     /// # Errors
     ///
-    /// [`OpenError::Damaged`] if the state has applied entries that the log never had, or the log is purged beyond the state.
+    /// [`OpenError::Damaged`] if the state has applied entries that the log never had, or the log is purged
+    /// beyond the state.
     pub fn check_log(&self, log: impl AsRef<Path>, found: Option<&LogState<C>>) -> Result<(), OpenError> {
         self.opened.check_log(Path::new(self.thread.name()), log.as_ref(), found)
     }

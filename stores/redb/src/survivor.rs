@@ -19,8 +19,9 @@ use crate::state_machine::inspect_state;
 /// The page cache of a log that is only inspected.
 const CACHE_BYTES: usize = 32 << 20;
 
-/// The data directory of a stopped node, inspected without changing it. After permanent quorum loss, [`latest`](Self::latest) picks
-/// the survivor to pass to [`recover_cluster`](openconsensus::recover_cluster).
+/// The data directory of a stopped node, inspected without changing it. After permanent quorum loss,
+/// [`latest`](Self::latest) picks the survivor to pass to
+/// [`recover_cluster`](openconsensus::recover_cluster).
 #[derive(Debug)]
 #[non_exhaustive]
 #[doc(alias = "disaster recovery", alias = "quorum loss")]
@@ -30,14 +31,17 @@ pub struct Survivor<C: SendConfig> {
     pub folder: PathBuf,
     /// The owner of the directory.
     pub identity: Identity,
-    /// The cluster id, which tells apart clusters of one name. [`ClusterId::NONE`] if the node was never a member.
+    /// The cluster id, which tells apart clusters of one name. [`ClusterId::NONE`] if the node was never a
+    /// member.
     pub cluster: ClusterId,
-    /// The state of the log. If the log is lost or ends before the applied entry: an empty log, purged up to that entry.
+    /// The state of the log. If the log is lost or ends before the applied entry: an empty log, purged up to
+    /// that entry.
     pub log: LogState<C>,
-    /// Why the log is lost, if it is. The state is intact, but lacks the entries that only the log had. To recover a
-    /// cluster from it, open a copy of `state.redb` and `snapshots/` with
-    /// [`RedbStateMachine`](crate::RedbStateMachine), and an empty log with [`WalLog`](openconsensus_wal::WalLog).
-    /// If only its newest segments are lost, [`accept_lost_segments`](openconsensus_wal::accept_lost_segments) makes the rest of a copy usable.
+    /// Why the log is lost, if it is. The state is intact, but lacks the entries that only the log had. To
+    /// recover a cluster from it, open a copy of `state.redb` and `snapshots/` with
+    /// [`RedbStateMachine`](crate::RedbStateMachine), and an empty log with
+    /// [`WalLog`](openconsensus_wal::WalLog). If only its newest segments are lost,
+    /// [`accept_lost_segments`](openconsensus_wal::accept_lost_segments) makes the rest of a copy usable.
     pub log_lost: Option<OpenError>,
 }
 
@@ -46,7 +50,8 @@ impl<C: SendConfig> Survivor<C> {
     ///
     /// # Errors
     ///
-    /// The node is running, its state is corrupt or missing, or a file is unreadable or unsupported. See [`OpenError`].
+    /// The node is running, its state is corrupt or missing, or a file is unreadable or unsupported. See
+    /// [`OpenError`].
     #[doc(alias = "inspect")]
     pub fn look_with_codec<K: EntryCodec<C>>(
         folder: impl Into<PathBuf>,
@@ -84,8 +89,8 @@ impl<C: SendConfig> Survivor<C> {
         Ok(Self { folder, identity, cluster, log, log_lost })
     }
 
-    /// The most up-to-date survivor; see [`latest_log`](openconsensus::latest_log). In a tie, it prefers one whose log is intact.
-    /// `None` if all are empty.
+    /// The most up-to-date survivor; see [`latest_log`](openconsensus::latest_log). In a tie, it prefers one
+    /// whose log is intact. `None` if all are empty.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! The compactions that RocksDB does not start by itself.
 //!
-//! RocksDB moves a table that overlaps no other to the last level unmerged, and leaves it there. With ascending keys, as
-//! in a queue, each flush would add a table for good, even one that has only tombstones.
+//! RocksDB moves a table that overlaps no other to the last level unmerged, and leaves it there. With
+//! ascending keys, as in a queue, each flush would add a table for good, even one that has only tombstones.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,17 +20,18 @@ const SMALL_TABLES: usize = 16;
 const RUN_TABLES_MAX: usize = 256;
 /// A merge is not worth rewriting more than that many full tables of other levels.
 const OVERLAP_TABLES_MAX: u64 = 4;
-/// A table of the last level is worth rewriting by itself if it has that many tombstones, and one in that many entries.
+/// A table of the last level is worth rewriting by itself if it has that many tombstones, and one in that
+/// many entries.
 const TOMBSTONES_MIN: u64 = 1000;
 const ENTRIES_PER_TOMBSTONE_MAX: u64 = 8;
-/// RocksDB compacts tombstones only after a flush, which is of all families. So this is no less than what a node's own
-/// flushes leave by default, if each command deletes a row.
+/// RocksDB compacts tombstones only after a flush, which is of all families. So this is no less than what a
+/// node's own flushes leave by default, if each command deletes a row.
 const UNFLUSHED_TOMBSTONES_MAX: u64 = 100_000;
 /// What a compaction leaves free for the log and for flushes.
 const MARGIN_BYTES: u64 = 64 << 20;
 
-/// Compacts `from..=to` of a family down to the last level, if the disk has space for a copy of those tables, which have
-/// `bytes`, and of their share of the blobs.
+/// Compacts `from..=to` of a family down to the last level, if the disk has space for a copy of those tables,
+/// which have `bytes`, and of their share of the blobs.
 pub(crate) fn compact(
     database: &Database,
     name: &str,
@@ -58,7 +59,8 @@ pub(crate) fn range_bytes(database: &Database, family: &ColumnFamily, range: [Op
     }
 }
 
-/// Counts the threads that use a database only to compact it. Closing cancels their work instead of waiting for it.
+/// Counts the threads that use a database only to compact it. Closing cancels their work instead of waiting
+/// for it.
 #[derive(Default)]
 pub(crate) struct Compactions(AtomicUsize);
 
@@ -78,7 +80,8 @@ impl Compactions {
 /// Keeps the tables of a database in proportion to its rows.
 #[derive(Default)]
 pub(crate) struct Maintenance {
-    /// What the last complete round has seen: the database, the version of its files, and whether a long read ran.
+    /// What the last complete round has seen: the database, the version of its files, and whether a long read
+    /// ran.
     seen: Option<(PathBuf, u64, bool)>,
 }
 
@@ -121,8 +124,8 @@ impl Maintenance {
 
 type Run<'a> = &'a [&'a LiveFile];
 
-/// The runs of neighbours in one level that are many small tables, or have tombstones that nothing else will remove.
-/// RocksDB lists the levels from the top, each in key order, and bounds level 0 itself.
+/// The runs of neighbours in one level that are many small tables, or have tombstones that nothing else will
+/// remove. RocksDB lists the levels from the top, each in key order, and bounds level 0 itself.
 fn wasteful_runs(tables: Run<'_>, full_bytes: u64, keeps_tombstones: bool) -> Vec<Run<'_>> {
     let last_level = tables.last().map(|table| table.level).filter(|_| !keeps_tombstones);
     let has_tombstones = |table: &&LiveFile| {

@@ -1,6 +1,7 @@
 //! Runs an application's comparator, which neither the `rocksdb` crate nor the C interface gives back.
 //!
-//! The cheapest call that reveals its result is a table writer's range deletion, which fails if the range is reversed.
+//! The cheapest call that reveals its result is a table writer's range deletion, which fails if the range is
+//! reversed.
 
 use std::cmp::Ordering;
 use std::sync::{Mutex, PoisonError};

@@ -47,8 +47,8 @@ impl Database {
         database.open_tables().map(|()| database)
     }
 
-    /// With a bound on open files, RocksDB opens a table at its first read. That would stop the node if sockets had
-    /// taken the descriptors just then.
+    /// With a bound on open files, RocksDB opens a table at its first read. That would stop the node if
+    /// sockets had taken the descriptors just then.
     fn open_tables(&self) -> io::Result<()> {
         let Ok(count) = usize::try_from(max_open_files(&self.schema.options)) else { return Ok(()) };
         for table in self.db.live_files().map_err(into_io)?.into_iter().take(count) {
@@ -106,7 +106,8 @@ impl Database {
             decode_applied(value, codec).map(|applied| applied.last_applied.index)
         };
         let applied = applied_in(ReadTier::All)?;
-        // If another flush is in flight, RocksDB 11.8 may wait for only that one: it mixes up the families' memtable ids.
+        // If another flush is in flight, RocksDB 11.8 may wait for only that one: it mixes up the families'
+        // memtable ids.
         while applied_in(ReadTier::Persisted)? < applied {
             self.flush_memtables()?;
         }

@@ -15,7 +15,8 @@ use crate::application::Db;
 /// Calls `DB::VerifyChecksum`, which reads the tables one at a time. Returns RocksDB's status as the error.
 pub(crate) fn verify_tables(db: &DB) -> Result<(), String> {
     let mut error = ptr::null_mut();
-    // SAFETY: `db` stays open during the call, which leaves `error` null or sets it to a C string for us to free.
+    // SAFETY: `db` stays open during the call, which leaves `error` null or sets it to a C string for us to
+    // free.
     unsafe {
         sys::rocksdb_verify_checksum(db.as_raw_ptr(), &raw mut error);
         take_status(error)
@@ -50,19 +51,21 @@ pub(crate) fn family_values(options: &Options) -> FamilyValues {
     }
 }
 
-/// `rocksdb` reveals the pointer of only its type `DB`, which its feature `multi-threaded-cf` makes another type than [`Db`].
+/// `rocksdb` reveals the pointer of only its type `DB`, which its feature `multi-threaded-cf` makes another
+/// type than [`Db`].
 pub(crate) fn can_set_max_open_files() -> bool {
     TypeId::of::<Db>() == TypeId::of::<DB>()
 }
 
-/// Changes the bound of an open database if it [can](can_set_max_open_files), which closes the unused tables above it.
-/// `count` must exceed 10.
+/// Changes the bound of an open database if it [can](can_set_max_open_files), which closes the unused tables
+/// above it. `count` must exceed 10.
 pub(crate) fn set_max_open_files(db: &Db, count: i32) -> Result<(), String> {
     let Some(db) = (db as &dyn Any).downcast_ref::<DB>() else { return Ok(()) };
     let digits = format!("{count}\0");
     let (key, value) = (c"max_open_files".as_ptr(), digits.as_ptr().cast());
     let mut error = ptr::null_mut();
-    // SAFETY: `db` and both C strings outlive the call, which leaves `error` null or sets it to a C string for us to free.
+    // SAFETY: `db` and both C strings outlive the call, which leaves `error` null or sets it to a C string
+    // for us to free.
     unsafe {
         sys::rocksdb_set_db_options(db.as_raw_ptr(), 1, &raw const key, &raw const value, &raw mut error);
         take_status(error)
@@ -75,8 +78,8 @@ pub(crate) fn family_id(family: &ColumnFamily) -> u32 {
     unsafe { sys::rocksdb_column_family_handle_get_id(family.inner()) }
 }
 
-/// A `WriteBatchWithIndex` of one family, which finds keys with the family's comparator and runs its merge operator.
-/// It copies keys and values.
+/// A `WriteBatchWithIndex` of one family, which finds keys with the family's comparator and runs its merge
+/// operator. It copies keys and values.
 pub(crate) struct IndexedBatch<'a> {
     raw: Mutex<Raw>,
     family: &'a ColumnFamily,
@@ -136,7 +139,8 @@ impl<'a> IndexedBatch<'a> {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Arc<[u8]>>, String> {
         let mut len = 0;
         let mut error = ptr::null_mut();
-        // SAFETY: all arguments are valid. The call returns null or `len` bytes for us to free, and sets `error` likewise.
+        // SAFETY: all arguments are valid. The call returns null or `len` bytes for us to free, and sets
+        // `error` likewise.
         unsafe {
             let value = sys::rocksdb_writebatch_wi_get_from_batch_cf(
                 self.lock().0,

@@ -17,16 +17,17 @@ use crate::inspect::list_families;
 use crate::open::LOG;
 use crate::schema::{APPLIED, RECORDS, Schema};
 
-/// Makes the closed database at `existing` the state of a new node in `dir`. Then pass the result of [`open`](crate::open()) to
-/// [`import_cluster`](openconsensus::import_cluster); no node starts on it before that. Blocks.
+/// Makes the closed database at `existing` the state of a new node in `dir`. Then pass the result of
+/// [`open`](crate::open()) to [`import_cluster`](openconsensus::import_cluster); no node starts on it before
+/// that. Blocks.
 ///
-/// It opens `existing` for writing, as its own program would, and takes a checkpoint. On one file system, that links
-/// the tables instead of copying them.
+/// It opens `existing` for writing, as its own program would, and takes a checkpoint. On one file system,
+/// that links the tables instead of copying them.
 ///
 /// # Errors
 ///
-/// `AlreadyExists` if `dir` has a node's data. Otherwise the database is missing, in use or corrupt, or has an
-/// undeclared column family.
+/// `AlreadyExists` if `dir` has a node's data. Otherwise the database is missing, in use or corrupt, or has
+/// an undeclared column family.
 pub fn import_database<C: SendConfig>(
     existing: impl AsRef<Path>,
     dir: impl AsRef<Path>,
@@ -64,8 +65,8 @@ pub fn import_database<C: SendConfig>(
     directory.create(|path| import(path).map_err(into_io)).map(drop)
 }
 
-/// Fails if the database has left its latest writes in a `wal_dir`. The import must not consume them there, because
-/// `existing` may be a copy.
+/// Fails if the database has left its latest writes in a `wal_dir`. The import must not consume them there,
+/// because `existing` may be a copy.
 fn check_wal_files(existing: &Path) -> io::Result<()> {
     let names = |dir: &Path| {
         fs::read_dir(dir).into_iter().flatten().flatten().flat_map(|entry| entry.file_name().into_string())
@@ -86,8 +87,8 @@ fn check_wal_files(existing: &Path) -> io::Result<()> {
     )))
 }
 
-/// Fails if the manifest omits a table. Opening the database for writing would delete that, because RocksDB takes a
-/// truncated manifest for a crash.
+/// Fails if the manifest omits a table. Opening the database for writing would delete that, because RocksDB
+/// takes a truncated manifest for a crash.
 fn check_tables(read_only: &DB) -> io::Result<()> {
     let live = read_only.live_files().map_err(into_io)?;
     let live: BTreeSet<_> = live.iter().map(|file| file.name.trim_start_matches('/')).collect();

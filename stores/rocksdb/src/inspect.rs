@@ -18,8 +18,8 @@ use crate::options::{OPEN_FILES_MIN, open_files_limit};
 use crate::scan::{full_scan, prefix_scan};
 use crate::schema::{APPLIED, FAMILY_PREFIX, FORMAT, RECORDS, Schema, decode_applied, format_of};
 
-/// An inspection opens tables one at a time, but reads blob files in the order of their keys. So it keeps up to an
-/// eighth of the process's limit open, and at most this many.
+/// An inspection opens tables one at a time, but reads blob files in the order of their keys. So it keeps up
+/// to an eighth of the process's limit open, and at most this many.
 const OPEN_FILES_MAX: i32 = 1024;
 const CACHE_BYTES: usize = 8 << 20;
 const MANIFEST_BLOCK_BYTES: u64 = 32 << 10;

@@ -23,13 +23,13 @@ pub(crate) const LOG: &str = "log";
 /// The log and the state machine of a node.
 pub type Stores<C, K = MessagePackCodec> = (WalLog<C, K>, RocksStateMachine<C>);
 
-/// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the database in `state.rocksdb/`,
-/// and `snapshots/`. Uses [`MessagePackCodec`]. Blocks.
+/// Opens or creates the stores of a node in `dir`: a write-ahead log in `log/`, the database in
+/// `state.rocksdb/`, and `snapshots/`. Uses [`MessagePackCodec`]. Blocks.
 ///
 /// # Errors
 ///
-/// See [`OpenError`]. Log and state must belong to `identity` and to each other, and the application must declare
-/// each column family that has rows. A rejected database stays unchanged.
+/// See [`OpenError`]. Log and state must belong to `identity` and to each other, and the application must
+/// declare each column family that has rows. A rejected database stays unchanged.
 pub fn open<C: StoredConfig>(
     dir: impl AsRef<Path>,
     identity: &Identity,
@@ -38,7 +38,8 @@ pub fn open<C: StoredConfig>(
     open_with(dir, identity, application, MessagePackCodec, &WalOptions::default())
 }
 
-/// As [`open`], with any codec and the log's options. The stores record the codec's name, and open with no other.
+/// As [`open`], with any codec and the log's options. The stores record the codec's name, and open with no
+/// other.
 ///
 /// # Errors
 ///
@@ -72,8 +73,8 @@ pub fn open_with<C: SendConfig, K: EntryCodec<C>>(
     Ok((log, state))
 }
 
-/// A locked state that RocksDB has not opened for writing. That would delete the tables that a truncated manifest
-/// omits, so all checks come first.
+/// A locked state that RocksDB has not opened for writing. That would delete the tables that a truncated
+/// manifest omits, so all checks come first.
 pub(crate) struct Checked<C: SendConfig> {
     pub(crate) directory: Directory,
     pub(crate) snapshots: FileSnapshots<C>,

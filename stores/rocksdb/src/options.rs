@@ -15,8 +15,8 @@ use crate::error::into_io;
 use crate::ffi::{can_set_max_open_files, family_values, max_open_files};
 use crate::scratch::open_in_memory;
 
-/// RocksDB compacts a table that has that many tombstones among [`TOMBSTONE_WINDOW`] consecutive entries. A seek over them
-/// takes about a millisecond.
+/// RocksDB compacts a table that has that many tombstones among [`TOMBSTONE_WINDOW`] consecutive entries. A
+/// seek over them takes about a millisecond.
 const TOMBSTONE_TRIGGER: usize = 5000;
 const TOMBSTONE_WINDOW: usize = 5500;
 /// After a seek over that many tombstones in a memtable, the family's next write flushes.
@@ -75,7 +75,8 @@ impl FamilySettings {
     }
 }
 
-/// What opening a family in memory has shown. RocksDB has no getters for the callbacks, but it logs their names.
+/// What opening a family in memory has shown. RocksDB has no getters for the callbacks, but it logs their
+/// names.
 struct Trial {
     log: Vec<String>,
     is_fifo: bool,
@@ -152,7 +153,8 @@ impl Trial {
     }
 }
 
-/// The options of the database as a whole. They borrow the callbacks of `given`, which must outlive the database.
+/// The options of the database as a whole. They borrow the callbacks of `given`, which must outlive the
+/// database.
 pub(crate) fn for_database(given: &Options) -> io::Result<Options> {
     let overrides = [
         // It would open an earlier state if a table is missing.
@@ -184,7 +186,8 @@ pub(crate) fn for_database(given: &Options) -> io::Result<Options> {
     }
     let bound = max_open_files(&options);
     if 0 < bound && !can_set_max_open_files() {
-        // A replaced database will keep its bound, so it and its successor each get half of what the two may use.
+        // A replaced database will keep its bound, so it and its successor each get half of what the two may
+        // use.
         let share = bound.midpoint(replaced_open_files(bound));
         options.set_max_open_files(share);
         // Small shards would evict tables although the cache has room.
@@ -194,11 +197,12 @@ pub(crate) fn for_database(given: &Options) -> io::Result<Options> {
     Ok(options)
 }
 
-/// The options of a column family, which has no `settings` unless it is declared. They borrow the comparator of `settings`,
-/// which must outlive the database.
+/// The options of a column family, which has no `settings` unless it is declared. They borrow the comparator
+/// of `settings`, which must outlive the database.
 pub(crate) fn for_family(settings: Option<&FamilySettings>) -> Options {
     let overrides = [
-        // Each read releases a snapshot, after which RocksDB would rewrite every bottom table just to clear its sequence numbers.
+        // Each read releases a snapshot, after which RocksDB would rewrite every bottom table just to clear
+        // its sequence numbers.
         format!("bottommost_file_compaction_delay={}", u32::MAX),
         format!("memtable_op_scan_flush_trigger={}", settings.map_or(0, |it| it.scan_flush_trigger)),
         "cf_allow_ingest_behind=false".into(),
@@ -207,7 +211,8 @@ pub(crate) fn for_family(settings: Option<&FamilySettings>) -> Options {
     let mut options = given.get_options_from_string(overrides.join(";")).unwrap_or(given);
     // An update in place would change what open views see.
     options.set_inplace_update_support(false);
-    // Flushed memtables serve only to detect conflicts, and would count against a `WriteBufferManager` for good.
+    // Flushed memtables serve only to detect conflicts, and would count against a `WriteBufferManager` for
+    // good.
     options.set_max_write_buffer_size_to_maintain(0);
     options.add_compact_on_deletion_collector_factory(TOMBSTONE_WINDOW, TOMBSTONE_TRIGGER, 0.0);
     options

@@ -33,8 +33,8 @@ impl<C: SendConfig> StateReader<C> {
     /// Calls `read` with a consistent view of every batch that has been applied. That is linearizable after
     /// [`Raft::read`](openconsensus::Raft::read) has returned on the same node.
     ///
-    /// It runs on the calling thread, which RocksDB blocks while it reads the disk. It delays neither `apply` nor an
-    /// install, but a shutdown waits for it.
+    /// It runs on the calling thread, which RocksDB blocks while it reads the disk. It delays neither `apply`
+    /// nor an install, but a shutdown waits for it.
     ///
     /// # Errors
     ///
@@ -43,15 +43,16 @@ impl<C: SendConfig> StateReader<C> {
         self.view(|view| read(view).map_err(from_application))
     }
 
-    /// Compacts the keys `from..=to` of a column family on this node, which frees the space of deleted rows. `None`
-    /// leaves that end open. It blocks until the compaction ends, while `apply` and reads continue. It takes one of
-    /// RocksDB's compaction threads, of which there is one by default. If level 0 fills meanwhile, flushes and then writes
-    /// wait, so raise `max_background_jobs`, or compact in parts.
+    /// Compacts the keys `from..=to` of a column family on this node, which frees the space of deleted rows.
+    /// `None` leaves that end open. It blocks until the compaction ends, while `apply` and reads continue. It
+    /// takes one of RocksDB's compaction threads, of which there is one by default. If level 0 fills
+    /// meanwhile, flushes and then writes wait, so raise `max_background_jobs`, or compact in parts.
     ///
     /// # Errors
     ///
-    /// `StorageFull` if the disk lacks the space for a copy of the range, which for an open end is the whole family.
-    /// Otherwise the family is not declared, the range is reversed, the compaction fails, or a shutdown or an install has cancelled it.
+    /// `StorageFull` if the disk lacks the space for a copy of the range, which for an open end is the whole
+    /// family. Otherwise the family is not declared, the range is reversed, the compaction fails, or a
+    /// shutdown or an install has cancelled it.
     pub fn compact_range(&self, family: &str, from: Option<&[u8]>, to: Option<&[u8]>) -> io::Result<()> {
         let database = self.database()?;
         let handle = database.declared(family)?;
@@ -89,9 +90,9 @@ impl<C: SendConfig> StateReader<C> {
     }
 }
 
-/// The state at one moment. It dereferences to RocksDB's snapshot, whose iterators behave as in RocksDB: a raw one also
-/// becomes invalid if a read fails, so check its `status`, and with a prefix extractor they see beyond the first prefix
-/// only with `set_total_order_seek`.
+/// The state at one moment. It dereferences to RocksDB's snapshot, whose iterators behave as in RocksDB: a
+/// raw one also becomes invalid if a read fails, so check its `status`, and with a prefix extractor they see
+/// beyond the first prefix only with `set_total_order_seek`.
 pub struct StateView<'a, C: SendConfig> {
     snapshot: SnapshotWithThreadMode<'a, Db>,
     database: &'a Database,
@@ -137,7 +138,8 @@ impl<'a, C: SendConfig> StateView<'a, C> {
         decode_applied(self.get_cf(self.database.records(), APPLIED).map_err(into_io)?, self.codec)
     }
 
-    /// The present value of one of RocksDB's [properties](rocksdb::properties), or `None` for an unknown name.
+    /// The present value of one of RocksDB's [properties](rocksdb::properties), or `None` for an unknown
+    /// name.
     pub fn property(&self, cf: &ColumnFamily, name: &str) -> Option<String> {
         self.database.db.property_value_cf(cf, name).ok()?
     }

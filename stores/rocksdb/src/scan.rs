@@ -14,7 +14,8 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Keeps RocksDB from stepping over the tombstones after a prefix. Only the default comparator has such a bound.
+    /// Keeps RocksDB from stepping over the tombstones after a prefix. Only the default comparator has such a
+    /// bound.
     pub(crate) fn of_prefix(prefix: &[u8], family: Option<&FamilySettings>) -> Self {
         let is_bytewise = family.is_some_and(|family| family.comparator.is_none());
         Self { lower: None, upper: PrefixRange(prefix).into_bounds().1.filter(|_| is_bytewise) }

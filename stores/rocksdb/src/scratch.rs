@@ -1,4 +1,5 @@
-//! An in-memory database, whose callbacks carry bytes out of and into the opaque types of the `rocksdb` crate.
+//! An in-memory database, whose callbacks carry bytes out of and into the opaque types of the `rocksdb`
+//! crate.
 
 use std::cell::Cell;
 
@@ -38,8 +39,8 @@ impl Scratch {
         Ok(Self(db))
     }
 
-    /// `ReadOptions` has no getters. But a seek must compare its target with the bound on its side, and in an empty
-    /// family it has nothing else to compare.
+    /// `ReadOptions` has no getters. But a seek must compare its target with the bound on its side, and in an
+    /// empty family it has nothing else to compare.
     pub(crate) fn bounds(&self, mut options: ReadOptions) -> Result<Bounds, Error> {
         options.set_tailing(false);
         options.set_read_tier(ReadTier::All);
@@ -71,7 +72,8 @@ pub(crate) fn open_in_memory(mut options: Options, families: [(&str, Options); 2
     options.set_stats_persist_period_sec(0);
     // Only the default memtable supports that.
     options.set_allow_concurrent_memtable_write(false);
-    // The `rocksdb` crate creates the directory on the real disk, and RocksDB mishandles a bare "/" in memory.
+    // The `rocksdb` crate creates the directory on the real disk, and RocksDB mishandles a bare "/" in
+    // memory.
     Db::open_cf_descriptors(
         &options,
         "/.",

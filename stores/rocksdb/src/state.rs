@@ -84,7 +84,8 @@ impl<C: SendConfig> Drop for State<C> {
     }
 }
 
-/// Waits for all other users, because closing flushes the memtables, which no reader's thread should have to do.
+/// Waits for all other users, because closing flushes the memtables, which no reader's thread should have to
+/// do.
 fn close(mut database: Arc<Database>) {
     while let Err(shared) = Arc::try_unwrap(database) {
         database = shared;

@@ -25,7 +25,8 @@ use crate::open::Checked;
 use crate::reader::StateReader;
 use crate::state::State;
 
-/// What a flush needs beyond the size of the memtables. It is small, because only a flush lets the log shrink.
+/// What a flush needs beyond the size of the memtables. It is small, because only a flush lets the log
+/// shrink.
 const FLUSH_MARGIN_BYTES: u64 = 1 << 20;
 
 /// A durable state machine that runs an [`Application`] on RocksDB.
@@ -42,7 +43,8 @@ pub struct RocksStateMachine<C: SendConfig> {
 }
 
 impl<C: SendConfig> RocksStateMachine<C> {
-    /// Opens or creates only the state machine in `dir`, for another log than that of [`open`](crate::open()). Blocks.
+    /// Opens or creates only the state machine in `dir`, for another log than that of
+    /// [`open`](crate::open()). Blocks.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! `Transaction`: the writes and savepoints of one batch.
 //!
-//! It has the methods of RocksDB's transaction, but does not use that: there, a write frees the memory to which
-//! iterators point, and a rollback to a savepoint indexes the whole batch again.
+//! It has the methods of RocksDB's transaction, but does not use that: there, a write frees the memory to
+//! which iterators point, and a rollback to a savepoint indexes the whole batch again.
 
 mod cursor;
 mod family;
@@ -30,20 +30,22 @@ use crate::error::into_io;
 use crate::ffi::family_id;
 use crate::scan::Bounds;
 
-/// The atomic change that one batch makes, with the methods of RocksDB's transaction. Its writes stay in memory until
-/// the batch ends.
+/// The atomic change that one batch makes, with the methods of RocksDB's transaction. Its writes stay in
+/// memory until the batch ends.
 ///
-/// Each node cuts the log into different batches, and flushes at different times. A command's result must depend on neither, so a
-/// transaction follows these rules:
+/// Each node cuts the log into different batches, and flushes at different times. A command's result must
+/// depend on neither, so a transaction follows these rules:
 ///
-/// * **An iterator shows the rows as they were when it was created**, with all earlier writes. Point reads see later writes at once.
-///   So a command can write while it scans, and can nest scans. For example, it scans the rows `a` and `c`, and at `a` puts `b` and deletes
-///   `c`. The iterator still returns `c` next, while `get` and a new iterator find `b` but not `c`.
-/// * **A command must roll back only to a savepoint that it has set itself.** The crate cannot check that, because it cannot tell commands
-///   apart. Suppose that command A sets a savepoint and writes a row, and command B rolls back without setting one. A node that applies both
-///   in one batch loses A's row. A node whose batch begins with B finds no savepoint, and stops.
-/// * **Of [`ReadOptions`](rocksdb::ReadOptions), only the bounds of an iterator have an effect.** Scans use total order, also with a prefix
-///   extractor. That is slow with hash memtables.
+/// * **An iterator shows the rows as they were when it was created**, with all earlier writes. Point reads
+///   see later writes at once. So a command can write while it scans, and can nest scans. For example, it
+///   scans the rows `a` and `c`, and at `a` puts `b` and deletes `c`. The iterator still returns `c` next,
+///   while `get` and a new iterator find `b` but not `c`.
+/// * **A command must roll back only to a savepoint that it has set itself.** The crate cannot check that,
+///   because it cannot tell commands apart. Suppose that command A sets a savepoint and writes a row, and
+///   command B rolls back without setting one. A node that applies both in one batch loses A's row. A node
+///   whose batch begins with B finds no savepoint, and stops.
+/// * **Of [`ReadOptions`](rocksdb::ReadOptions), only the bounds of an iterator have an effect.** Scans use
+///   total order, also with a prefix extractor. That is slow with hash memtables.
 ///
 /// If RocksDB fails to read, the node stops and discards the batch, even if `apply` ignores the error.
 pub struct Transaction<'a> {
@@ -114,7 +116,8 @@ impl<'a> Transaction<'a> {
         self.batch.write(self.batch.family(cf)?, key.as_ref(), Change::Delete)
     }
 
-    /// Deletes the keys in `from..to`. This takes time and memory for each key, so spread a large range over several commands.
+    /// Deletes the keys in `from..to`. This takes time and memory for each key, so spread a large range over
+    /// several commands.
     ///
     /// # Errors
     ///
@@ -130,8 +133,9 @@ impl<'a> Transaction<'a> {
         cursor.status()
     }
 
-    /// Adds the puts, merges and deletes of `writes`. A write batch names its families by number, and the numbers can
-    /// differ between nodes: build it in `apply`, and put it into a command only if it has no family but `default`.
+    /// Adds the puts, merges and deletes of `writes`. A write batch names its families by number, and the
+    /// numbers can differ between nodes: build it in `apply`, and put it into a command only if it has no
+    /// family but `default`.
     ///
     /// # Errors
     ///
@@ -156,7 +160,8 @@ impl<'a> Transaction<'a> {
 
     /// Undoes the writes since the latest savepoint, and removes that. Open iterators do not change.
     ///
-    /// The same command must have set the savepoint: whether an earlier command is in this batch differs between nodes.
+    /// The same command must have set the savepoint: whether an earlier command is in this batch differs
+    /// between nodes.
     ///
     /// # Errors
     ///

@@ -59,7 +59,8 @@ impl<S: State> Contents<S> {
         tables.finish()
     }
 
-    /// Fails with `InvalidData` for a corrupt file, and with `Unsupported` for one of a newer or different program.
+    /// Fails with `InvalidData` for a corrupt file, and with `Unsupported` for one of a newer or different
+    /// program.
     pub(crate) fn read<C: SendConfig>(input: impl Read, codec: &Codec<C>) -> io::Result<Self> {
         let (mut sessions, mut encoded) = (SessionRows::new(), Encoded::default());
         let mut tables = TableReader::new(input)?;

@@ -1,7 +1,7 @@
 //! Runs the recursive code of a state on a stack that is large enough for it.
 //!
-//! Commands can nest a state without bound, and `Clone`, `PartialEq`, serde and `Drop` recurse once per level. A stack overflow would
-//! abort the process, on every node and again after each restart.
+//! Commands can nest a state without bound, and `Clone`, `PartialEq`, serde and `Drop` recurse once per
+//! level. A stack overflow would abort the process, on every node and again after each restart.
 
 use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
@@ -17,8 +17,8 @@ use crate::state::State;
 const LEVELS_MAX: u32 = 16_384;
 /// Several times what a debug build needs. It is address space: only the part in use takes memory.
 const STACK_BYTES_PER_LEVEL: usize = 16 << 10;
-/// Writes wait for the clone, and would wait for a check of its depth too. Up to this many entries after a snapshot none is needed: the
-/// stack has 1 KiB for the levels that each of them added.
+/// Writes wait for the clone, and would wait for a check of its depth too. Up to this many entries after a
+/// snapshot none is needed: the stack has 1 KiB for the levels that each of them added.
 const UNCHECKED_ENTRIES_MAX: u64 = 1 << 18;
 
 /// Calls `work` with options whose depth limit fits the stack that it runs on.
@@ -58,8 +58,8 @@ impl<S: State> Deep<S> {
         Self { state, discard: discard::<S> }
     }
 
-    /// Clones a state that has applied `entries` since its last snapshot. After very many, it first checks that the state is not too deep.
-    /// Also returns how long all that took.
+    /// Clones a state that has applied `entries` since its last snapshot. After very many, it first checks
+    /// that the state is not too deep. Also returns how long all that took.
     pub(crate) fn clone_of(state: &S, entries: u64) -> Result<(Self, Duration), String> {
         on_large_stack(|options| {
             let began = Instant::now();

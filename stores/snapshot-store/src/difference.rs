@@ -1,10 +1,12 @@
-//! Finds the field in which two values differ, from their `Debug` output. serde cannot, because it never sees a skipped field.
+//! Finds the field in which two values differ, from their `Debug` output. serde cannot, because it never sees
+//! a skipped field.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Write};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Names a field that differs, without its value, which may be confidential. The order of elements is ignored, as hash maps need.
+/// Names a field that differs, without its value, which may be confidential. The order of elements is
+/// ignored, as hash maps need.
 pub(crate) fn differing_field(left: &dyn Debug, right: &dyn Debug) -> Option<String> {
     let (left, right) = (digests(left), digests(right));
     let differs = |path: &&Vec<String>| left.get(*path) != right.get(*path);

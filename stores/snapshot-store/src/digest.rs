@@ -1,7 +1,7 @@
 //! Computes the digest of a state, unless equal states of its type can have different ones.
 //!
-//! Serde cannot tell a list from a hash map that was copied into one. But each decoded copy of such a state has a new order, and so a new
-//! digest.
+//! Serde cannot tell a list from a hash map that was copied into one. But each decoded copy of such a state
+//! has a new order, and so a new digest.
 
 use std::any::type_name;
 use std::io;

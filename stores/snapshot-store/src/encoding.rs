@@ -19,12 +19,13 @@ const SUPPLEMENTED_VERSION: u8 = 2;
 /// The depth that [`check_round_trip`] allows: that of a command.
 const PLAIN_LEVELS_MAX: u32 = 128;
 
-/// Checks that `state` encodes to plain MessagePack that decodes to an equal state. Call it in your tests, on states with every field in
-/// use. It also checks that replicas with this state can be compared. The store runs the first check on the initial state when it opens.
+/// Checks that `state` encodes to plain MessagePack that decodes to an equal state. Call it in your tests, on
+/// states with every field in use. It also checks that replicas with this state can be compared. The store
+/// runs the first check on the initial state when it opens.
 ///
-/// The store also verifies every snapshot before it counts. A snapshot that fails is discarded and the log is not purged, so nothing is
-/// lost, but the log grows until a corrected program runs. Clients can put values into a state that its tests never had, so a snapshot
-/// accepts more than this check:
+/// The store also verifies every snapshot before it counts. A snapshot that fails is discarded and the log is
+/// not purged, so nothing is lost, but the log grows until a corrected program runs. Clients can put values
+/// into a state that its tests never had, so a snapshot accepts more than this check:
 ///
 /// | state | its snapshot | to pass this check |
 /// | --- | --- | --- |
@@ -65,7 +66,8 @@ pub(crate) struct Encoded {
 }
 
 impl Encoded {
-    /// Fails unless [`decode`](Self::decode) would return the same state. `standby` gets a copy of a large one.
+    /// Fails unless [`decode`](Self::decode) would return the same state. `standby` gets a copy of a large
+    /// one.
     pub(crate) fn verified<S: State, C: TypeConfig>(
         state: Deep<S>,
         standby: Option<Keeper<S>>,
@@ -92,8 +94,8 @@ impl Encoded {
         verified.map_err(|cause: String| does_not_survive::<S>(&cause))
     }
 
-    /// Decodes bytes whose checksum is valid, so a failure is not corruption. The caller has checked that this program supports the
-    /// schema version in use.
+    /// Decodes bytes whose checksum is valid, so a failure is not corruption. The caller has checked that
+    /// this program supports the schema version in use.
     pub(crate) fn decode<S: State, C: TypeConfig>(&self) -> io::Result<Deep<S>> {
         on_large_stack(|options| {
             catch_panic(|| self.read::<S, C>(options).map(Deep::new).map_err(|error| error.0))
@@ -126,7 +128,8 @@ impl Encoded {
         options.unknown_fields = if writer < S::FIELDS_REMOVED_IN {
             UnknownFields::Ignore
         } else if C::SCHEMA.newest() < writer {
-            // A rollback. No command of the writer's version has been applied, so the fields that it added have their defaults.
+            // A rollback. No command of the writer's version has been applied, so the fields that it added
+            // have their defaults.
             UnknownFields::RejectUnlessEmpty
         } else {
             UnknownFields::Reject
@@ -149,7 +152,8 @@ impl Encoded {
         if decoded == *state {
             return Ok(decoded);
         }
-        // With a NaN, `==` says nothing. A persistent collection may equal itself by its address, but not a second copy.
+        // With a NaN, `==` says nothing. A persistent collection may equal itself by its address, but not a
+        // second copy.
         let has_nan = PartialEq::ne(&decoded, &decoded) || decoded != self.read_back::<S, C>(options)?;
         // Only `Debug` shows a field that serde skips.
         if has_nan && print_alike(state, &decoded) && MessagePackOptions::serialize_alike(state, &decoded) {

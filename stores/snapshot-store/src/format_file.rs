@@ -1,4 +1,5 @@
-//! The file that marks a directory as a snapshot store, gives its version, has the initial state, and locks it.
+//! The file that marks a directory as a snapshot store, gives its version, has the initial state, and locks
+//! it.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read};

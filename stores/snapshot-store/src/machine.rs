@@ -18,10 +18,12 @@ use crate::reader::StateReader;
 use crate::state::{State, Types};
 use crate::store::Store;
 
-/// The state machine that [`open`](crate::open) returns: a [`State`] in memory, its sessions, and its latest snapshot file.
+/// The state machine that [`open`](crate::open) returns: a [`State`] in memory, its sessions, and its latest
+/// snapshot file.
 ///
-/// One thread applies commands, one reads snapshots for peers, and temporary ones build snapshots. So its futures never
-/// block, and run on any executor. Dropping it completes the queued calls and unlocks the directory.
+/// One thread applies commands, one reads snapshots for peers, and temporary ones build snapshots. So its
+/// futures never block, and run on any executor. Dropping it completes the queued calls and unlocks the
+/// directory.
 pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
     thread: StateThread<Store<S, C>>,
     reader: StateReader<S>,
@@ -32,7 +34,8 @@ pub struct SnapshotStateMachine<S, C: SendConfig = Types<S>> {
 }
 
 impl<S: State, C: SendConfig> SnapshotStateMachine<S, C> {
-    /// Returns a reader of the state. Call it before passing the state machine to [`Raft::start`](openconsensus::Raft::start).
+    /// Returns a reader of the state. Call it before passing the state machine to
+    /// [`Raft::start`](openconsensus::Raft::start).
     pub fn reader(&self) -> StateReader<S> {
         self.reader.clone()
     }
@@ -53,7 +56,8 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Snap
     }
 }
 
-// An error of `call` fails the store, and an error of `read` only that call. Both queue at once, which keeps the calls in order.
+// An error of `call` fails the store, and an error of `read` only that call. Both queue at once, which keeps
+// the calls in order.
 impl<S, C> RaftStateMachine<C> for SnapshotStateMachine<S, C>
 where
     S: State,

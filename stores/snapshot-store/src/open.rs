@@ -27,25 +27,29 @@ const SNAPSHOTS: &str = "snapshots";
 /// The log and the state machine of a node.
 pub type Stores<S, C = Types<S>, K = MessagePackCodec> = (WalLog<C, K>, SnapshotStateMachine<S, C>);
 
-/// Opens or creates the stores of a node in `dir`. Blocks while it verifies the log and loads the latest snapshot; the node then replays
-/// the later entries. Commands use [`MessagePackCodec`], which the network must use too.
+/// Opens or creates the stores of a node in `dir`. Blocks while it verifies the log and loads the latest
+/// snapshot; the node then replays the later entries. Commands use [`MessagePackCodec`], which the network
+/// must use too.
 ///
 /// # Errors
 ///
-/// See [`OpenError`]. Rejected stores stay unchanged. Besides another identity, codec or version, these are errors:
+/// See [`OpenError`]. Rejected stores stay unchanged. Besides another identity, codec or version, these are
+/// errors:
 ///
 /// * The log is missing or corrupt.
 /// * The snapshot is missing or corrupt, and the log has been purged.
-/// * `S` cannot decode the snapshot, or the stored initial state if there is none, or would drop a field of it.
+/// * `S` cannot decode the snapshot, or the stored initial state if there is none, or would drop a field of
+///   it.
 /// * `S::default()` does not survive a [round trip](crate::check_round_trip), or differs between calls.
 pub fn open<S: State>(dir: impl AsRef<Path>, identity: &Identity) -> Result<Stores<S>, OpenError> {
     open_with(dir, identity, MessagePackCodec, &Options::default())
 }
 
-/// As [`open`], with options, any `TypeConfig`, and any codec for commands, responses and nodes. The state itself is always encoded in
-/// MessagePack.
+/// As [`open`], with options, any `TypeConfig`, and any codec for commands, responses and nodes. The state
+/// itself is always encoded in MessagePack.
 ///
-/// A `TypeConfig` other than [`Types`] supplies the schema, command versions, command sizes and priorities in place of `S`.
+/// A `TypeConfig` other than [`Types`] supplies the schema, command versions, command sizes and priorities in
+/// place of `S`.
 ///
 /// # Errors
 ///
@@ -168,8 +172,9 @@ fn recover<S: State, C: SendConfig>(
     Ok(recovered)
 }
 
-/// Without a snapshot, entries are replayed on the state on which they were first applied. A node without entries starts from this
-/// program's default, and returns that for the format file. Other nodes return no bytes.
+/// Without a snapshot, entries are replayed on the state on which they were first applied. A node without
+/// entries starts from this program's default, and returns that for the format file. Other nodes return no
+/// bytes.
 fn initial_state<S: State, C: SendConfig>(
     recovered: &mut Recovered<S, C>,
     format: Option<&FormatFile>,

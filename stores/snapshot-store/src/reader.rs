@@ -13,15 +13,18 @@ use crate::deep::Deep;
 /// How long writes wait for slow reads at least, before they clone the state.
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
 
-/// Reads the state of a [`SnapshotStateMachine`](crate::SnapshotStateMachine). Cheap to clone, and usable on any thread.
+/// Reads the state of a [`SnapshotStateMachine`](crate::SnapshotStateMachine). Cheap to clone, and usable on
+/// any thread.
 ///
-/// A read takes a shared lock and copies nothing. It sees the state between two batches of commands. For a linearizable read, call
-/// [`Raft::read`](openconsensus::Raft::read) first. After the node stops, the reader keeps its last state.
+/// A read takes a shared lock and copies nothing. It sees the state between two batches of commands. For a
+/// linearizable read, call [`Raft::read`](openconsensus::Raft::read) first. After the node stops, the reader
+/// keeps its last state.
 pub struct StateReader<S>(Arc<Shared<S>>);
 
 struct Shared<S> {
     applied: RwLock<Applied<S>>,
-    /// The last state that was left to slow reads. The writer holds the lock while it waits for them, so that no more begin.
+    /// The last state that was left to slow reads. The writer holds the lock while it waits for them, so that
+    /// no more begin.
     outdated: Mutex<Weak<Deep<S>>>,
     /// Signals the end of a slow read.
     released: (Mutex<()>, Condvar),
@@ -43,8 +46,9 @@ impl<S> Applied<S> {
 }
 
 impl<S> StateReader<S> {
-    /// Calls `read` with the state. Writes wait until it returns, and other reads may wait for those writes. So keep it short, and do
-    /// not read again inside it. For a long read, use [`read_slowly`](Self::read_slowly).
+    /// Calls `read` with the state. Writes wait until it returns, and other reads may wait for those writes.
+    /// So keep it short, and do not read again inside it. For a long read, use
+    /// [`read_slowly`](Self::read_slowly).
     ///
     /// # Errors
     ///
@@ -63,10 +67,12 @@ impl<S> StateReader<S> {
         Ok(read(&applied.state, applied.last))
     }
 
-    /// As [`read_with_log_id`](Self::read_with_log_id), for a `read` that may take long. Call it on a thread that may block.
+    /// As [`read_with_log_id`](Self::read_with_log_id), for a `read` that may take long. Call it on a thread
+    /// that may block.
     ///
-    /// Writes wait for it for 250 ms, or for as long as the last clone of the state took, and then continue on a clone. While an
-    /// earlier slow read still holds such an outdated state, they wait for one of the two reads. The other methods never wait for it.
+    /// Writes wait for it for 250 ms, or for as long as the last clone of the state took, and then continue
+    /// on a clone. While an earlier slow read still holds such an outdated state, they wait for one of the
+    /// two reads. The other methods never wait for it.
     ///
     /// # Errors
     ///
@@ -89,8 +95,9 @@ impl<S> StateReader<S> {
         Self(Arc::new(Shared { applied, outdated: Mutex::default(), released: Default::default() }))
     }
 
-    /// Locks the state for a change. If slow reads outlast the patience, it leaves the state to them and continues with the result of
-    /// `clone`, which takes about `clone_time`. A panic while the guard is held fails all later reads.
+    /// Locks the state for a change. If slow reads outlast the patience, it leaves the state to them and
+    /// continues with the result of `clone`, which takes about `clone_time`. A panic while the guard is held
+    /// fails all later reads.
     pub(crate) fn lock(
         &self,
         clone_time: Duration,

@@ -1,11 +1,13 @@
 //! `Standby`: a second copy of a large state, from which the store builds snapshots.
 //!
-//! Writes wait while the store clones its state, for about 400 ms with a million keys. So the store keeps the copy that
-//! the verification of a snapshot has decoded, and applies later commands to it on other threads, as a restart would.
-//! A clone would not do: it shares each `Arc` with the state, so `apply` could change that twice.
+//! Writes wait while the store clones its state, for about 400 ms with a million keys. So the store keeps the
+//! copy that the verification of a snapshot has decoded, and applies later commands to it on other threads,
+//! as a restart would. A clone would not do: it shares each `Arc` with the state, so `apply` could change
+//! that twice.
 //!
-//! Later builds keep that copy, and free the one that they have decoded. A new copy lies in order in memory. Freeing a
-//! million scattered values would lock an arena of glibc's allocator for half a second, and block the node's threads.
+//! Later builds keep that copy, and free the one that they have decoded. A new copy lies in order in memory.
+//! Freeing a million scattered values would lock an arena of glibc's allocator for half a second, and block
+//! the node's threads.
 
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
@@ -26,8 +28,8 @@ pub(crate) const STATE_BYTES_MIN: u64 = 1 << 20;
 const REPLAY_BYTES: u64 = 1 << 20;
 /// What a batch takes in memory besides its entries.
 const BATCH_BYTES: u64 = 512;
-/// While a build has the copy, the missed batches may exceed the size of a snapshot by this much. By default, the
-/// node's cache holds as many entries anyway.
+/// While a build has the copy, the missed batches may exceed the size of a snapshot by this much. By default,
+/// the node's cache holds as many entries anyway.
 const MISSED_BYTES_MARGIN: u64 = 32 << 20;
 
 /// Produces a copy of the state, on a thread that may block.
@@ -126,8 +128,8 @@ fn replay<S: State, C: SendConfig<Command = S::Command>>(
     batches: Vec<ApplyBatch<C>>,
 ) -> io::Result<Deep<S>> {
     let replayed = catch_panic(|| {
-        // The batches are freed last. The copy would otherwise reuse their memory, which belongs to the allocator's
-        // arenas of the node's threads, and freeing the copy would then block those threads.
+        // The batches are freed last. The copy would otherwise reuse their memory, which belongs to the
+        // allocator's arenas of the node's threads, and freeing the copy would then block those threads.
         for batch in &batches {
             batch.commands().for_each(|(stamp, command)| drop(copy.apply(command, stamp)));
         }

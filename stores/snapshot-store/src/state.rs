@@ -28,21 +28,23 @@ pub trait State:
     /// See [`TypeConfig::SCHEMA`].
     const SCHEMA: Schema = Schema::UNDECLARED;
 
-    /// The latest schema version that removed a field from the state. Snapshots of earlier versions load without **any** of their unknown
-    /// fields, even one that was renamed by mistake, and a set drops their duplicates. Prefer
-    /// [`RemovedField`](openconsensus::RemovedField), which names the field.
+    /// The latest schema version that removed a field from the state. Snapshots of earlier versions load
+    /// without **any** of their unknown fields, even one that was renamed by mistake, and a set drops their
+    /// duplicates. Prefer [`RemovedField`](openconsensus::RemovedField), which names the field.
     ///
-    /// By default the store rejects a snapshot with an unknown field, so that a rollback or a rename loses no data. It drops only a null,
-    /// and in a rollback the zero, false or empty value of a field whose schema version is not in use yet.
+    /// By default the store rejects a snapshot with an unknown field, so that a rollback or a rename loses no
+    /// data. It drops only a null, and in a rollback the zero, false or empty value of a field whose schema
+    /// version is not in use yet.
     const FIELDS_REMOVED_IN: u32 = 1;
 
     /// Applies a committed command. `stamp` has its log id and its replicated timestamp.
     ///
-    /// It must be deterministic: no clock, no randomness, and no dependence on the iteration order of a `HashMap`. It runs on the
-    /// store's thread. It runs again on the second copy of a large state, and after a crash for each command since
-    /// the last snapshot, so it must have no other effects.
+    /// It must be deterministic: no clock, no randomness, and no dependence on the iteration order of a
+    /// `HashMap`. It runs on the store's thread. It runs again on the second copy of a large state, and after
+    /// a crash for each command since the last snapshot, so it must have no other effects.
     ///
-    /// Report an invalid command in the response. A panic stops the node, and fails all reads of the partly changed state.
+    /// Report an invalid command in the response. A panic stops the node, and fails all reads of the partly
+    /// changed state.
     fn apply(&mut self, command: &Self::Command, stamp: Stamp) -> Self::Response;
 
     /// See [`TypeConfig::command_version`].
@@ -51,7 +53,8 @@ pub trait State:
         1
     }
 
-    /// See [`TypeConfig::command_bytes`]. The default serializes the command to measure it, so an estimate from its lengths is faster.
+    /// See [`TypeConfig::command_bytes`]. The default serializes the command to measure it, so an estimate
+    /// from its lengths is faster.
     fn command_bytes(command: &Self::Command) -> u64 {
         // The node rejects a command that cannot be encoded, with the cause.
         size_of::<Self::Command>() as u64 + MessagePackOptions::default().encoded_bytes(command).unwrap_or(0)

@@ -129,7 +129,8 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
     }
 
     /// Must precede each build, because it may apply a batch, and a build reads the applied state before its
-    /// [`capture`](ThreadBackend::capture). `table` is a copy of the shared table for that state, if the caller has one.
+    /// [`capture`](ThreadBackend::capture). `table` is a copy of the shared table for that state, if the
+    /// caller has one.
     pub(crate) fn prepare_build(&mut self, table: Option<SessionsCopy<C>>) -> io::Result<()> {
         let table = if table.is_some() { table } else { self.copy_sessions()? };
         let rows = self.sessions.clone();
@@ -155,8 +156,8 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Stor
             .map_err(|lost| self.save_after(&lost))
     }
 
-    /// Writes a snapshot before the node stops on a `lost` file, because the state in memory may be the last copy. Returns the error to
-    /// stop with.
+    /// Writes a snapshot before the node stops on a `lost` file, because the state in memory may be the last
+    /// copy. Returns the error to stop with.
     pub(crate) fn save_after(&mut self, lost: &io::Error) -> io::Error {
         let outcome = match self.save() {
             Ok(()) => "The state is saved in a new snapshot".into(),
@@ -246,7 +247,8 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Back
         Ok(self.current.clone())
     }
 
-    /// A corrupt latest file keeps its number but covers no entries, so the next snapshot may end at a lower index.
+    /// A corrupt latest file keeps its number but covers no entries, so the next snapshot may end at a lower
+    /// index.
     fn latest(&self) -> io::Result<(u64, Index)> {
         Ok((self.number, self.covered))
     }

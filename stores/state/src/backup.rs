@@ -13,8 +13,8 @@ use crate::config::SendConfig;
 use crate::file_snapshots::{is_backup, read_backup, verify_backup};
 use crate::snapshot::{FrameReader, Header, SnapshotFrames};
 
-/// A file that holds the stream of [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) from a node with one of the
-/// durable state machines of openconsensus, or with [`FileSnapshots`](crate::FileSnapshots).
+/// A file that holds the stream of [`Raft::open_snapshot`](openconsensus::Raft::open_snapshot) from a node
+/// with one of the durable state machines of openconsensus, or with [`FileSnapshots`](crate::FileSnapshots).
 #[derive(Debug)]
 pub struct Backup<C: SendConfig> {
     path: PathBuf,
@@ -28,8 +28,8 @@ impl<C: SendConfig> Backup<C> {
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the file is corrupt, truncated or not a backup; `Unsupported` if it has another format version
-    /// or codec; or the error of reading it.
+    /// `InvalidData` if the file is corrupt, truncated or not a backup; `Unsupported` if it has another
+    /// format version or codec; or the error of reading it.
     pub fn open_with_codec<K: EntryCodec<C>>(path: impl AsRef<Path>, _codec: K) -> io::Result<Self> {
         let (path, codec) = (path.as_ref().to_path_buf(), Codec::of::<K>());
         let header = if is_backup(&path)? {
@@ -54,7 +54,8 @@ impl<C: SendConfig> Backup<C> {
         SnapshotMeta::of(&self.header.applied, Some(self.size_bytes))
     }
 
-    /// The snapshot, for [`restore_cluster`](openconsensus::restore_cluster). It is read on the thread that polls it.
+    /// The snapshot, for [`restore_cluster`](openconsensus::restore_cluster). It is read on the thread that
+    /// polls it.
     ///
     /// # Errors
     ///

@@ -15,14 +15,16 @@ use crate::config::SendConfig;
 use crate::error::{invalid_data, unsupported};
 use crate::record::{decode, encode, seal, take, unseal};
 
-/// The format version of databases and snapshots that use the codec [`POSTCARD`]. They do not record its name.
+/// The format version of databases and snapshots that use the codec [`POSTCARD`]. They do not record its
+/// name.
 pub const VERSION_POSTCARD: u32 = 3;
 /// The format version of databases and snapshots that use any other codec. They record its name.
 pub const VERSION_NAMED_CODEC: u32 = 4;
 /// The name of the postcard codec.
 pub const POSTCARD: &str = "postcard/2";
 
-/// Version 1 of the hard state begins with the term. Later ones begin with this number, which no term reaches, and their version.
+/// Version 1 of the hard state begins with the term. Later ones begin with this number, which no term
+/// reaches, and their version.
 const HARD_STATE_MARK: Term = Term::MAX;
 const HARD_STATE_VERSION: u8 = 3;
 
@@ -148,7 +150,8 @@ impl<C: SendConfig> Codec<C> {
         })
     }
 
-    /// Appends a value in this codec, and then `tail`, which ends the record. Except in postcard, the value has a length prefix.
+    /// Appends a value in this codec, and then `tail`, which ends the record. Except in postcard, the value
+    /// has a length prefix.
     pub fn embed(
         &self,
         out: &mut Vec<u8>,

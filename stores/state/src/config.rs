@@ -4,8 +4,8 @@ use openconsensus::TypeConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A [`TypeConfig`] whose types can be sent to the threads of a store. Functions that take a codec need nothing more. Implemented
-/// automatically.
+/// A [`TypeConfig`] whose types can be sent to the threads of a store. Functions that take a codec need
+/// nothing more. Implemented automatically.
 pub trait SendConfig:
     TypeConfig<Command: Send + Sync, Response: Send + Sync, NodeId: Send + Sync, Node: Send + Sync> + Send + Sync
 {
@@ -18,8 +18,8 @@ impl<C> SendConfig for C where
 {
 }
 
-/// A [`SendConfig`] whose types implement serde's traits. `MessagePackCodec` and `PostcardCodec` need this. Implemented
-/// automatically.
+/// A [`SendConfig`] whose types implement serde's traits. `MessagePackCodec` and `PostcardCodec` need this.
+/// Implemented automatically.
 pub trait StoredConfig:
     TypeConfig<
         Command: Serialize + DeserializeOwned + Send + Sync,

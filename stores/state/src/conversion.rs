@@ -1,7 +1,9 @@
-//! Replaces the snapshot store in a data directory with another state store, in steps that can be resumed. The log stays in place.
+//! Replaces the snapshot store in a data directory with another state store, in steps that can be resumed.
+//! The log stays in place.
 //!
 //! 1. The caller builds the new store in `store-conversion/new/`. The old store is unchanged and still opens.
-//! 2. The old store's format file moves to `store-conversion/`. This commits the conversion, and no store opens until it ends.
+//! 2. The old store's format file moves to `store-conversion/`. This commits the conversion, and no store
+//!    opens until it ends.
 //! 3. The old snapshots follow that file, and the new snapshots and state move into the data directory.
 //! 4. `store-conversion/` is renamed to `outgrown/`, which the operator may delete.
 
@@ -17,7 +19,8 @@ const OUTGROWN: &str = "outgrown";
 const FORMAT_FILE: &str = StoreKind::Snapshot.marker();
 const SNAPSHOTS: &str = "snapshots";
 
-/// The conversion of one data directory. The caller of a method that changes files must hold the lock of the directory's log.
+/// The conversion of one data directory. The caller of a method that changes files must hold the lock of the
+/// directory's log.
 #[derive(Debug)]
 pub struct Conversion {
     dir: PathBuf,
@@ -42,7 +45,8 @@ impl Conversion {
         self.dir.join(OUTGROWN)
     }
 
-    /// Returns an empty directory in which to build the new store. Rejects a layout in which a later step would fail.
+    /// Returns an empty directory in which to build the new store. Rejects a layout in which a later step
+    /// would fail.
     pub fn begin(&self) -> io::Result<&Path> {
         let (outgrown, snapshots) = (self.outgrown(), self.dir.join(SNAPSHOTS));
         if files::len(&outgrown)?.is_some() {
@@ -77,7 +81,8 @@ impl Conversion {
         relocate(FORMAT_FILE, &self.dir, &self.work)
     }
 
-    /// Performs the next step after the commit, and returns `false` if none is left. The step follows from the files alone.
+    /// Performs the next step after the commit, and returns `false` if none is left. The step follows from
+    /// the files alone.
     pub fn step(&self) -> io::Result<bool> {
         let Self { dir, work, staging } = self;
         if !work.join(FORMAT_FILE).try_exists()? {

@@ -52,16 +52,19 @@ type Verify = dyn Fn(&Path) -> io::Result<()> + Send + Sync;
 ///
 /// 1. [Open](Self::open) it on a directory next to your database, and open the database at the path that
 ///    [`prepare_state`](Self::prepare_state) returns.
-/// 2. In `build_snapshot`, call [`build`](Self::build) with a function that copies the database to [`CopyTarget::path`]. If the copy takes
-///    space, call [`CopyTarget::check_space`] first. If it has steps, call [`CopyTarget::flush`] between them.
-/// 3. In `install_snapshot`, call [`install`](Self::install) with a function that replaces the database, usually with
-///    [`CopySource::move_to`]. If you cannot close every handle of the database, load the copy in a transaction instead.
-/// 4. Forward `current_snapshot` to [`current`](Self::current), and `remove_snapshot` to [`remove`](Self::remove).
-/// 5. Verify the database's own checksums in [`verify_with`](Self::verify_with). Otherwise a file that was corrupt before the copy
-///    replaces a peer's healthy state.
+/// 2. In `build_snapshot`, call [`build`](Self::build) with a function that copies the database to
+///    [`CopyTarget::path`]. If the copy takes space, call [`CopyTarget::check_space`] first. If it has steps,
+///    call [`CopyTarget::flush`] between them.
+/// 3. In `install_snapshot`, call [`install`](Self::install) with a function that replaces the database,
+///    usually with [`CopySource::move_to`]. If you cannot close every handle of the database, load the copy
+///    in a transaction instead.
+/// 4. Forward `current_snapshot` to [`current`](Self::current), and `remove_snapshot` to
+///    [`remove`](Self::remove).
+/// 5. Verify the database's own checksums in [`verify_with`](Self::verify_with). Otherwise a file that was
+///    corrupt before the copy replaces a peer's healthy state.
 ///
-/// Programs with and without `FileSnapshots` cannot read each other's snapshots or backups. If you move a running cluster to
-/// it, upgrade all nodes while none needs a snapshot, and then take a new backup.
+/// Programs with and without `FileSnapshots` cannot read each other's snapshots or backups. If you move a
+/// running cluster to it, upgrade all nodes while none needs a snapshot, and then take a new backup.
 ///
 /// # Failures
 ///
@@ -115,29 +118,32 @@ impl<C: SendConfig> FileSnapshots<C> {
         self
     }
 
-    /// Selects the files that the database never changes, such as the tables of an LSM tree. An install writes them
-    /// once, and hard-links them into the application's copy. By default it writes every file twice.
+    /// Selects the files that the database never changes, such as the tables of an LSM tree. An install
+    /// writes them once, and hard-links them into the application's copy. By default it writes every file
+    /// twice.
     ///
-    /// `is_immutable` gets the path below the copy, with slashes. The database may rename and delete these files.
+    /// `is_immutable` gets the path below the copy, with slashes. The database may rename and delete these
+    /// files.
     #[must_use]
     pub fn immutable_files(mut self, is_immutable: fn(&str) -> bool) -> Self {
         self.location.is_immutable = is_immutable;
         self
     }
 
-    /// Lets the database verify its own checksums in each built or received copy, before that becomes the current
-    /// snapshot. Those of this type cannot show that a file was corrupt before it was copied.
+    /// Lets the database verify its own checksums in each built or received copy, before that becomes the
+    /// current snapshot. Those of this type cannot show that a file was corrupt before it was copied.
     ///
-    /// `verify` gets the path of the copy, and must not change it. It runs on another thread, and may block. Its
-    /// error fails the build or the install: return `InvalidData` for a corrupt copy.
+    /// `verify` gets the path of the copy, and must not change it. It runs on another thread, and may block.
+    /// Its error fails the build or the install: return `InvalidData` for a corrupt copy.
     #[must_use]
     pub fn verify_with(mut self, verify: impl Fn(&Path) -> io::Result<()> + Send + Sync + 'static) -> Self {
         self.verify = Arc::new(verify);
         self
     }
 
-    /// Checks that [`CopySource::move_to`] can replace the file or directory `state`, which need not exist yet.
-    /// It also fsyncs what a killed process has moved there, and deletes what that has left. This call blocks.
+    /// Checks that [`CopySource::move_to`] can replace the file or directory `state`, which need not exist
+    /// yet. It also fsyncs what a killed process has moved there, and deletes what that has left. This call
+    /// blocks.
     ///
     /// Call it before you open the database, and open that at the returned path. It has no symbolic links: a
     /// crash can leave one dangling.
@@ -157,8 +163,8 @@ impl<C: SendConfig> FileSnapshots<C> {
     /// `copy` creates a file or a directory at [`CopyTarget::path`], with a consistent copy of the state and
     /// its session rows. It need not fsync. It may hard-link files that never change again.
     ///
-    /// It returns **the applied state of that copy**. `apply` continues meanwhile, so read it from the copy, or
-    /// in the read transaction that is copied, and never from the live state.
+    /// It returns **the applied state of that copy**. `apply` continues meanwhile, so read it from the copy,
+    /// or in the read transaction that is copied, and never from the live state.
     ///
     /// `copy` runs on another thread once the future is polled, and may block. It never runs concurrently
     /// with another `copy`, or with the `take` of an install.
@@ -166,8 +172,8 @@ impl<C: SendConfig> FileSnapshots<C> {
     /// # Errors
     ///
     /// `copy` fails or panics, or an I/O operation fails. `InvalidInput` if the copy has a symbolic link, a
-    /// special file, or a name that is not portable. `InvalidData`, on Unix, if a hard-linked file has changed
-    /// since the previous snapshot. That snapshot then stays.
+    /// special file, or a name that is not portable. `InvalidData`, on Unix, if a hard-linked file has
+    /// changed since the previous snapshot. That snapshot then stays.
     pub fn build(
         &self,
         copy: impl FnOnce(&CopyTarget<'_>) -> io::Result<AppliedState<C>> + Send + 'static,
@@ -211,13 +217,13 @@ impl<C: SendConfig> FileSnapshots<C> {
 
     /// Implements [`install_snapshot`](openconsensus::RaftStateMachine::install_snapshot).
     ///
-    /// It receives and verifies the whole snapshot, and durably makes it the current one. Then it calls `take`
-    /// on another thread, with a second copy that the application may change or move. So it needs free space
-    /// of twice the snapshot's size, less the [immutable files](Self::immutable_files).
+    /// It receives and verifies the whole snapshot, and durably makes it the current one. Then it calls
+    /// `take` on another thread, with a second copy that the application may change or move. So it needs free
+    /// space of twice the snapshot's size, less the [immutable files](Self::immutable_files).
     ///
-    /// `take` replaces the state with that copy, usually by [`CopySource::move_to`]. If it uses other means, a
-    /// crash must leave the old state, the new one or an empty one. The node then finishes the install at its
-    /// next start.
+    /// `take` replaces the state with that copy, usually by [`CopySource::move_to`]. If it uses other means,
+    /// a crash must leave the old state, the new one or an empty one. The node then finishes the install at
+    /// its next start.
     ///
     /// # Errors
     ///
@@ -257,8 +263,8 @@ impl<C: SendConfig> FileSnapshots<C> {
         worker.read(install).await
     }
 
-    /// Implements [`remove_snapshot`](openconsensus::RaftStateMachine::remove_snapshot). Another thread deletes
-    /// the files, once no stream reads them.
+    /// Implements [`remove_snapshot`](openconsensus::RaftStateMachine::remove_snapshot). Another thread
+    /// deletes the files, once no stream reads them.
     ///
     /// # Errors
     ///

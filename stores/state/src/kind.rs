@@ -7,7 +7,8 @@ use openconsensus_store_common::{About, OpenError, files};
 
 use crate::conversion::Conversion;
 
-/// A kind of store. All keep their logs in `log/`, so a store could take the directory of another for its own, with the state lost.
+/// A kind of store. All keep their logs in `log/`, so a store could take the directory of another for its
+/// own, with the state lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoreKind {
@@ -35,7 +36,8 @@ impl StoreKind {
         }
     }
 
-    /// Checks that `dir` belongs to no other kind of store, and is not half converted. Warns if it has no store, but a subdirectory has.
+    /// Checks that `dir` belongs to no other kind of store, and is not half converted. Warns if it has no
+    /// store, but a subdirectory has.
     ///
     /// # Errors
     ///

@@ -3,8 +3,9 @@
 //! For your own state machine, [`FileSnapshots`] makes snapshots from a database's copy of itself. For any
 //! store of your own, [`sync_and_evict`] makes a restart safe after a failed fsync.
 //!
-//! The rest is what the supplied stores share: the snapshot protocol, snapshot files, backups, records, and the check that a log belongs
-//! to a state. They re-export what applications need of it, and `FORMAT.md` of `openconsensus-redb` specifies its bytes.
+//! The rest is what the supplied stores share: the snapshot protocol, snapshot files, backups, records, and
+//! the check that a log belongs to a state. They re-export what applications need of it, and `FORMAT.md` of
+//! `openconsensus-redb` specifies its bytes.
 
 #![forbid(unsafe_code)]
 

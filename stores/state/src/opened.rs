@@ -22,7 +22,8 @@ pub struct Opened<C: SendConfig> {
 impl<C: SendConfig> Opened<C> {
     /// Checks the current snapshot of a state that is stored apart from it.
     ///
-    /// A corrupt or missing snapshot is only logged: the state contains all that it covers, so the node builds another.
+    /// A corrupt or missing snapshot is only logged: the state contains all that it covers, so the node
+    /// builds another.
     pub fn check_snapshot(
         &self,
         about: About<'_>,
@@ -47,7 +48,8 @@ impl<C: SendConfig> Opened<C> {
         }
     }
 
-    /// Rejects a log that does not belong to the state. The paths name both in errors. `found` is `None` if there is no log.
+    /// Rejects a log that does not belong to the state. The paths name both in errors. `found` is `None` if
+    /// there is no log.
     pub fn check_log(&self, state: &Path, log: &Path, found: Option<&LogState<C>>) -> Result<(), OpenError> {
         let log = About(log);
         let applied = self.applied.last_applied;
@@ -62,7 +64,8 @@ impl<C: SendConfig> Opened<C> {
             return Err(About(state)
                 .damaged(format!("it is of entry {applied}, but the log is purged up to entry {purged}")));
         }
-        // The state may be ahead of the log only after a crash between installing a snapshot and purging the log.
+        // The state may be ahead of the log only after a crash between installing a snapshot and purging the
+        // log.
         if found.last.index < applied.index && self.current.as_ref().map(Current::last) != Some(applied) {
             let last = found.last;
             return Err(

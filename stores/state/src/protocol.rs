@@ -2,14 +2,14 @@
 //!
 //! A snapshot becomes the current one in four steps:
 //!
-//! 1. It is written or received into a temporary file, which is fsynced. A received snapshot is also verified and staged: loaded into
-//!    storage that no reader sees.
+//! 1. It is written or received into a temporary file, which is fsynced. A received snapshot is also verified
+//!    and staged: loaded into storage that no reader sees.
 //! 2. The file is renamed to its numbered name, and the directory is fsynced.
 //! 3. The backend durably commits a record that names the file. The same commit swaps in the staged state.
 //! 4. Older files are removed.
 //!
-//! A crash before step 3 leaves a file that no record names, and opening the store removes it. A backend that sets
-//! [`Backend::RENAME_COMMITS`] stores no record, so its commit point is step 2.
+//! A crash before step 3 leaves a file that no record names, and opening the store removes it. A backend that
+//! sets [`Backend::RENAME_COMMITS`] stores no record, so its commit point is step 2.
 
 use std::io::{self, Read, Write};
 
@@ -24,8 +24,8 @@ use crate::snapshot::{Built, Current, Folder, Header, Received, SnapshotFrames, 
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The state and the current snapshot are unchanged, and the store keeps working. After an install, the node still
-    /// stops unless the kind is `InvalidData` or `StorageFull`.
+    /// The state and the current snapshot are unchanged, and the store keeps working. After an install, the
+    /// node still stops unless the kind is `InvalidData` or `StorageFull`.
     Rejected(io::Error),
     /// The state is unknown, so the store must stop.
     Fatal(io::Error),
@@ -80,8 +80,8 @@ pub trait Backend<C: SendConfig> {
     /// The state of a snapshot, loaded but not yet visible. Dropping it discards it.
     type Staged;
 
-    /// Whether recovery takes the latest file for the current snapshot, without a record. A failed rename is then fatal, because it
-    /// may have taken effect.
+    /// Whether recovery takes the latest file for the current snapshot, without a record. A failed rename is
+    /// then fatal, because it may have taken effect.
     const RENAME_COMMITS: bool = false;
 
     /// The snapshot directory.
@@ -90,7 +90,8 @@ pub trait Backend<C: SendConfig> {
     /// The record of the current snapshot.
     fn current(&self) -> io::Result<Option<Current<C>>>;
 
-    /// The number of the latest snapshot, and the lowest index at which the next one may end. Zeros if there is none.
+    /// The number of the latest snapshot, and the lowest index at which the next one may end. Zeros if there
+    /// is none.
     fn latest(&self) -> io::Result<(u64, Index)> {
         Ok(self.current()?.map_or((0, 0), |current| (current.number, current.last().index)))
     }
@@ -98,7 +99,8 @@ pub trait Backend<C: SendConfig> {
     /// The disk space needed to stage and commit a snapshot of `size_bytes`, excluding its file.
     fn install_bytes(&self, size_bytes: u64) -> u64;
 
-    /// Loads `content`, and checks that its sessions decode. It must read to the end, which verifies the checksums.
+    /// Loads `content`, and checks that its sessions decode. It must read to the end, which verifies the
+    /// checksums.
     fn stage(&mut self, applied: &AppliedState<C>, content: impl Read) -> Result<Self::Staged, Failure>;
 
     /// Runs before the rename of a snapshot of the backend's own state, which ends at `last`.
@@ -106,8 +108,8 @@ pub trait Backend<C: SendConfig> {
         Ok(())
     }
 
-    /// Atomically and durably records `current`, and replaces the state with `staged`, if any. On success a crash must not lose an
-    /// entry that the snapshot covers, because the node purges its log up to it.
+    /// Atomically and durably records `current`, and replaces the state with `staged`, if any. On success a
+    /// crash must not lose an entry that the snapshot covers, because the node purges its log up to it.
     fn commit(&mut self, current: Current<C>, staged: Option<Self::Staged>) -> Result<(), Failure>;
 
     /// Returns the fault that has made the storage unusable, such as a corrupt page.
@@ -120,7 +122,8 @@ pub trait Backend<C: SendConfig> {
         self.dir().folder.unfinished()
     }
 
-    /// Runs `step` while no other thread reads or replaces the current snapshot. The default suits a backend that one thread owns.
+    /// Runs `step` while no other thread reads or replaces the current snapshot. The default suits a backend
+    /// that one thread owns.
     fn exclusively<R>(&mut self, step: impl FnOnce(&mut Self) -> Result<R, Failure>) -> Result<R, Failure> {
         step(self)
     }
@@ -136,8 +139,8 @@ pub fn open_current<C: SendConfig>(
     })?)
 }
 
-/// Makes `built` the current snapshot, and `staged`, if any, the state. If the current snapshot is later, a build is
-/// discarded without an error, and a staged state is rejected.
+/// Makes `built` the current snapshot, and `staged`, if any, the state. If the current snapshot is later, a
+/// build is discarded without an error, and a staged state is rejected.
 pub fn publish<C: SendConfig, B: Backend<C>>(
     backend: &mut B,
     built: Built<C>,
@@ -153,7 +156,8 @@ pub fn publish<C: SendConfig, B: Backend<C>>(
             (false, Some(_)) => {}
         }
         let current = Current::numbered(previous + 1, &built);
-        // A failed attempt may have left a file with the same number, which the cleanup below could keep instead of this one.
+        // A failed attempt may have left a file with the same number, which the cleanup below could keep
+        // instead of this one.
         backend.dir().folder.remove_numbered(current.number)?;
         let failure = if B::RENAME_COMMITS { Failure::Fatal } else { Failure::Rejected };
         built.unfinished.finish(&current.name).map_err(failure)?;
@@ -176,8 +180,9 @@ pub fn publish<C: SendConfig, B: Backend<C>>(
 
 /// Removes the current snapshot of a durable state. `forget` durably removes its record.
 ///
-/// The file goes last: a crash then leaves one that no record names, and opening the store removes it. It also
-/// goes if `forget` is rejected, as on a full disk. The record then names a missing file, which is harmless.
+/// The file goes last: a crash then leaves one that no record names, and opening the store removes it. It
+/// also goes if `forget` is rejected, as on a full disk. The record then names a missing file, which is
+/// harmless.
 pub fn remove_current<C: SendConfig, B: Backend<C>>(
     backend: &mut B,
     forget: impl FnOnce(&mut B) -> Result<(), Failure>,
@@ -194,8 +199,8 @@ pub fn remove_current<C: SendConfig, B: Backend<C>>(
     })
 }
 
-/// Creates the file for an incoming snapshot. Rejects one that is older than the `applied` entry, or that would not fit on the disk
-/// together with its staged state.
+/// Creates the file for an incoming snapshot. Rejects one that is older than the `applied` entry, or that
+/// would not fit on the disk together with its staged state.
 pub fn begin_receiving<C: SendConfig>(
     backend: &impl Backend<C>,
     applied: LogId,
@@ -236,13 +241,14 @@ fn outdated(last: LogId, applied: impl std::fmt::Display) -> io::Error {
     misuse(format!("a snapshot of {last} cannot replace the later state of {applied}"))
 }
 
-/// Attributes a failure to the backend's fault, if it has one. A corrupt page of the store must not look like a corrupt snapshot.
+/// Attributes a failure to the backend's fault, if it has one. A corrupt page of the store must not look like
+/// a corrupt snapshot.
 fn escalate<C: SendConfig>(backend: &impl Backend<C>, failure: Failure) -> Failure {
     backend.check_health().map_or_else(Failure::Fatal, |()| failure)
 }
 
-/// Erases the kind of a fatal error. From an install, the node takes `InvalidData` and `StorageFull` to mean that the
-/// state is unchanged, and would keep running.
+/// Erases the kind of a fatal error. From an install, the node takes `InvalidData` and `StorageFull` to mean
+/// that the state is unchanged, and would keep running.
 fn for_install(failure: Failure) -> Failure {
     match failure {
         Failure::Fatal(error) => {

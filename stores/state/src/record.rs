@@ -11,8 +11,8 @@ use crate::error::{invalid_data, unsupported};
 /// The size of the checksum at the start of every record.
 const CHECKSUM_BYTES: usize = 4;
 
-/// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum also covers `key`, so a record
-/// that is stored under another key fails verification.
+/// Fills `buffer` with a record: the checksum, then what `write` appends. The checksum also covers `key`, so
+/// a record that is stored under another key fails verification.
 pub fn seal<R>(buffer: &mut Vec<u8>, key: &[u8], write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     buffer.clear();
     buffer.extend_from_slice(&[0; CHECKSUM_BYTES]);
@@ -49,7 +49,8 @@ pub fn encode<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("cannot be encoded: {error}")))
 }
 
-/// Takes a value from the front of `bytes`. The caller has verified their checksum, so a failure is not corruption.
+/// Takes a value from the front of `bytes`. The caller has verified their checksum, so a failure is not
+/// corruption.
 pub fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<T> {
     let (value, rest) =
         postcard::take_from_bytes(bytes).map_err(|error| unsupported(explain_postcard(error).0))?;

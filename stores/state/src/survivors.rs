@@ -15,8 +15,8 @@ pub struct Candidate<'a, C: TypeConfig> {
 }
 
 impl<'a, C: TypeConfig> Candidate<'a, C> {
-    /// `cluster` is the name and the id, which is [`ClusterId::NONE`] if the node was never a member. `log` must [cover](covering)
-    /// the state.
+    /// `cluster` is the name and the id, which is [`ClusterId::NONE`] if the node was never a member. `log`
+    /// must [cover](covering) the state.
     pub fn new(
         dir: &'a Path,
         cluster: (&'a str, ClusterId),
@@ -40,7 +40,8 @@ impl<'a, C: TypeConfig> Candidate<'a, C> {
     }
 }
 
-/// The most up-to-date candidate; see [`latest_log`]. If that finds a tie, it prefers one whose log is intact. `None` if all are empty.
+/// The most up-to-date candidate; see [`latest_log`]. If that finds a tie, it prefers one whose log is
+/// intact. `None` if all are empty.
 ///
 /// # Errors
 ///

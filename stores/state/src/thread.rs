@@ -10,7 +10,8 @@ use crate::config::SendConfig;
 use crate::protocol::{self, Backend, Failure};
 use crate::snapshot::Sender;
 
-/// Writes a captured state as the content of a snapshot. Its second argument returns false once the build is cancelled.
+/// Writes a captured state as the content of a snapshot. Its second argument returns false once the build is
+/// cancelled.
 pub type WriteContent = Box<dyn FnOnce(&mut dyn Write, &dyn Fn() -> bool) -> io::Result<()> + Send>;
 
 /// A [`Backend`] that a [`StateThread`] owns.
@@ -18,14 +19,15 @@ pub trait ThreadBackend<C: SendConfig>: Backend<C> + Work {
     /// The applied state.
     fn applied(&self) -> &AppliedState<C>;
 
-    /// Captures the state at [`applied`](Self::applied), so that another thread can write it out while `apply` continues.
+    /// Captures the state at [`applied`](Self::applied), so that another thread can write it out while
+    /// `apply` continues.
     fn capture(&mut self) -> Result<WriteContent, Failure>;
 }
 
 /// The thread that owns a backend, and another that reads snapshots for peers.
 ///
-/// Each method queues its first call at once, so calls run in the order in which they were made. Dropping it completes the queued
-/// calls.
+/// Each method queues its first call at once, so calls run in the order in which they were made. Dropping it
+/// completes the queued calls.
 pub struct StateThread<B> {
     worker: Worker<B>,
     sender: Worker<Sender>,
@@ -53,11 +55,11 @@ impl<B: Work> StateThread<B> {
         self.worker.handle()
     }
 
-    /// Calls `capture` on the backend, and runs the job that it returns on a new thread. The job's argument returns false once the
-    /// future is dropped.
+    /// Calls `capture` on the backend, and runs the job that it returns on a new thread. The job's argument
+    /// returns false once the future is dropped.
     ///
-    /// The backend's thread starts the job, even if the future is never polled, so that a large capture is never freed
-    /// on the executor.
+    /// The backend's thread starts the job, even if the future is never polled, so that a large capture is
+    /// never freed on the executor.
     pub fn run_job<R, J>(
         &self,
         task: &str,
@@ -144,7 +146,8 @@ impl<B: Work> StateThread<B> {
     }
 }
 
-/// Converts the result of a step to that of a call. The outer error fails the worker; the inner one only reaches the caller.
+/// Converts the result of a step to that of a call. The outer error fails the worker; the inner one only
+/// reaches the caller.
 fn split<R>(name: &str, result: Result<R, Failure>) -> io::Result<io::Result<R>> {
     match result {
         Ok(value) => Ok(Ok(value)),

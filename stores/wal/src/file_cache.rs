@@ -1,4 +1,5 @@
-//! Keeps the files of a few recently used segments open, so that a log of any length needs a fixed number of descriptors.
+//! Keeps the files of a few recently used segments open, so that a log of any length needs a fixed number of
+//! descriptors.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,11 +16,12 @@ type Files = VecDeque<(u64, Arc<dyn DiskFile>)>;
 
 /// An LRU cache of segment files.
 ///
-/// The writer and the spare segments have handles of their own. A write and its fsync therefore use the same descriptor, which
-/// the kernel needs in order to report a failed write-back.
+/// The writer and the spare segments have handles of their own. A write and its fsync therefore use the same
+/// descriptor, which the kernel needs in order to report a failed write-back.
 pub(crate) struct FileCache {
     disk: Arc<dyn AnyDisk>,
-    /// Held while a file is opened, so that no file enters the cache after [`close`](Self::close) has followed its removal.
+    /// Held while a file is opened, so that no file enters the cache after [`close`](Self::close) has
+    /// followed its removal.
     files: Mutex<Files>,
 }
 

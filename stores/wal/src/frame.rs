@@ -6,8 +6,8 @@ use openconsensus::{ClusterId, Index, LogId, Term};
 pub(crate) const FRAME_HEADER_BYTES: usize = 40;
 /// The alignment of frames within a segment.
 pub(crate) const ALIGN: u64 = 8;
-/// The largest unit that a single disk fault is assumed to lose or corrupt. A mark starts a new page, so that one fault
-/// cannot destroy both the mark and the frames that it proves durable.
+/// The largest unit that a single disk fault is assumed to lose or corrupt. A mark starts a new page, so that
+/// one fault cannot destroy both the mark and the frames that it proves durable.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 /// The size of the fields that precede the records in an entries frame.
 pub(crate) const ENTRIES_PREFIX_BYTES: usize = 24;
@@ -19,8 +19,8 @@ pub(crate) const fn padded(body_bytes: u64) -> u64 {
     (FRAME_HEADER_BYTES as u64 + body_bytes).next_multiple_of(ALIGN)
 }
 
-/// Seeds the checksum of each frame header. Frames of another segment or log therefore fail it, including the stale
-/// frames of a recycled file.
+/// Seeds the checksum of each frame header. Frames of another segment or log therefore fail it, including the
+/// stale frames of a recycled file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentId {
     /// The random log id.
@@ -62,7 +62,8 @@ impl Kind {
         all.into_iter().find(|kind| *kind as u8 == byte).unwrap_or(Unknown)
     }
 
-    /// Whether this is a mark: an empty frame whose only purpose is to prove that all earlier writes were fsynced.
+    /// Whether this is a mark: an empty frame whose only purpose is to prove that all earlier writes were
+    /// fsynced.
     pub(crate) fn is_mark(self) -> bool {
         matches!(self, Self::Idle | Self::Closed)
     }
@@ -109,7 +110,8 @@ impl FrameHeader {
         bytes.len() >= FRAME_HEADER_BYTES && bytes[4..6] == id.log.to_le_bytes()[..2] && bytes[7] == 0
     }
 
-    /// Decodes the header at the start of `bytes`. Returns `None` unless it is intact and was written to segment `id`.
+    /// Decodes the header at the start of `bytes`. Returns `None` unless it is intact and was written to
+    /// segment `id`.
     pub(crate) fn decode(bytes: &[u8], id: SegmentId) -> Option<Self> {
         let bytes = bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
         let read_u64 = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));

@@ -20,24 +20,24 @@ use record_files::{RecordFiles, Stored};
 
 /// Opens and deletes the state machine of each group, for [`WalGroups`].
 ///
-/// Calls for different groups run concurrently, and those for one group never do. They run on the host's runtime, so move blocking
-/// work to another thread. An error affects only its group.
+/// Calls for different groups run concurrently, and those for one group never do. They run on the host's
+/// runtime, so move blocking work to another thread. An error affects only its group.
 pub trait StateMachines<C: TypeConfig>: MaybeSend + MaybeSync + 'static {
     /// The state machine of a node.
     type StateMachine: RaftStateMachine<C>;
 
-    /// Opens the state of `node`, or creates an empty one. The node is durably recorded by then, so after an error or a crash, either this
-    /// call is repeated or [`delete`](Self::delete) follows.
+    /// Opens the state of `node`, or creates an empty one. The node is durably recorded by then, so after an
+    /// error or a crash, either this call is repeated or [`delete`](Self::delete) follows.
     fn open(&self, node: &HostedNode<C>) -> impl Future<Output = io::Result<Self::StateMachine>> + MaybeSend;
 
-    /// Deletes the state and snapshots of `node`, **durably**: what a crash brings back would become the state of the group's next node.
-    /// The host has dropped the state machine.
+    /// Deletes the state and snapshots of `node`, **durably**: what a crash brings back would become the
+    /// state of the group's next node. The host has dropped the state machine.
     ///
     /// It is repeated after an error or a crash, so it must succeed if they are partly or wholly absent.
     fn delete(&self, node: &HostedNode<C>) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// Checks a new node before anything is stored, such as the data that another host has sent. After an error, which is logged, the
-    /// node is not created. The default accepts all.
+    /// Checks a new node before anything is stored, such as the data that another host has sent. After an
+    /// error, which is logged, the node is not created. The default accepts all.
     fn check(&self, _node: &HostedNode<C>) -> io::Result<()> {
         Ok(())
     }
@@ -57,24 +57,27 @@ pub struct HostedNode<C: TypeConfig> {
 
 /// Durable [`Groups`] for a [`Host`](openconsensus::Host) whose state machines are your own.
 ///
-/// It stores all else: the logs in one [`HostLog`], each group's node and application data, the ids of removed nodes, and the
-/// [host's identity](openconsensus::guide::groups#host-identity). You implement [`StateMachines`].
+/// It stores all else: the logs in one [`HostLog`], each group's node and application data, the ids of
+/// removed nodes, and the [host's identity](openconsensus::guide::groups#host-identity). You implement
+/// [`StateMachines`].
 ///
-/// - **Removal** survives a crash at any point. A removed node id is remembered, and never [invited](Groups::invited) again.
-/// - **Cost.** Each group that has had a node here keeps one small file. One thread writes these, with two fsyncs for a creation and
-///   four for a removal. So a removal fails on a disk without a free block.
+/// - **Removal** survives a crash at any point. A removed node id is remembered, and never
+///   [invited](Groups::invited) again.
+/// - **Cost.** Each group that has had a node here keeps one small file. One thread writes these, with two
+///   fsyncs for a creation and four for a removal. So a removal fails on a disk without a free block.
 ///
 /// Cheap to clone. The directory is unlocked once all clones and logs are dropped.
 #[doc(alias = "Multi-Raft")]
 pub struct WalGroups<C: TypeConfig, K: EntryCodec<C>, M>(Arc<Lifecycle<C, K, OwnStates<M>>>);
 
 impl<C: TypeConfig, K: EntryCodec<C>, M: StateMachines<C>> WalGroups<C, K, M> {
-    /// Opens or creates `log/` and `registry/` in `dir`, and blocks while it verifies them. The rest of `dir` is free for the states.
-    /// `identity` names the host, and `codec` encodes the log's entries and node ids.
+    /// Opens or creates `log/` and `registry/` in `dir`, and blocks while it verifies them. The rest of `dir`
+    /// is free for the states. `identity` names the host, and `codec` encodes the log's entries and node ids.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`]. It checks that the log and the registry belong to each other before it writes to either.
+    /// See [`OpenError`]. It checks that the log and the registry belong to each other before it writes to
+    /// either.
     pub fn open(
         dir: impl AsRef<Path>,
         identity: &Identity,
@@ -126,7 +129,8 @@ impl<C: TypeConfig, K: EntryCodec<C>, M: StateMachines<C>> WalGroups<C, K, M> {
         self.0.ids().deployment
     }
 
-    /// Options for [`Host::start_with`](openconsensus::Host::start_with) with the store id and the deployment id.
+    /// Options for [`Host::start_with`](openconsensus::Host::start_with) with the store id and the deployment
+    /// id.
     pub fn host_options(&self) -> HostOptions {
         self.0.host_options()
     }
@@ -154,7 +158,8 @@ impl<C: TypeConfig, K: EntryCodec<C>, M: StateMachines<C>> Groups<C> for WalGrou
         Some(self.0.owner())
     }
 
-    /// Unlike an invitation and `Host::open`, this call may reuse the id of a removed node, for example to restore a backup.
+    /// Unlike an invitation and `Host::open`, this call may reuse the id of a removed node, for example to
+    /// restore a backup.
     async fn open(&self, group: GroupId, id: C::NodeId) -> io::Result<(WalLog<C, K>, M::StateMachine)> {
         self.0.open(group, id, &[]).await
     }

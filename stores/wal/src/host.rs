@@ -29,14 +29,15 @@ type Accept<'a> = Box<dyn FnOnce(Option<&Scan>) -> Result<(), OpenError> + 'a>;
 
 /// A Multi-Raft log: many groups in one directory, which share each write and fsync.
 ///
-/// Each group is a numbered [`WalLog`] that exists from its first write until [`remove`](Self::remove). A group that
-/// violates the [`RaftLogStorage`](openconsensus::RaftLogStorage) contract fails alone. A disk error fails all groups.
+/// Each group is a numbered [`WalLog`] that exists from its first write until [`remove`](Self::remove). A
+/// group that violates the [`RaftLogStorage`](openconsensus::RaftLogStorage) contract fails alone. A disk
+/// error fails all groups.
 ///
-/// A group that retains old entries does not pin old segments: they are relocated once the log exceeds both three
-/// segments and three times its live size.
+/// A group that retains old entries does not pin old segments: they are relocated once the log exceeds both
+/// three segments and three times its live size.
 ///
-/// Each segment starts with about 100 bytes of state per group. In memory, a group takes under 1 KiB, plus about 8 bytes for each
-/// unpurged append that lies 64 KiB or more after the last indexed one.
+/// Each segment starts with about 100 bytes of state per group. In memory, a group takes under 1 KiB, plus
+/// about 8 bytes for each unpurged append that lies 64 KiB or more after the last indexed one.
 ///
 /// Cheap to clone. The log is closed when all clones and all groups have been dropped.
 ///
@@ -75,12 +76,14 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         Self::open_dir_if(dir.as_ref(), identity, options, Box::new(|_| Ok(())))
     }
 
-    /// Like [`open`](Self::open), but first decodes every entry and passes the state of each [group](Self::groups) to `check`. If
-    /// either fails, no segment is created or changed. Reads the live entries a second time.
+    /// Like [`open`](Self::open), but first decodes every entry and passes the state of each
+    /// [group](Self::groups) to `check`. If either fails, no segment is created or changed. Reads the live
+    /// entries a second time.
     ///
     /// # Errors
     ///
-    /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of `open`.
+    /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of
+    /// `open`.
     pub fn open_checked(
         dir: impl AsRef<Path>,
         identity: &Identity,
@@ -141,8 +144,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
         &self.open_log.report
     }
 
-    /// Calls `callback` once the log notices that a segment file was deleted, moved or replaced: before it completes another write, or
-    /// within about a second if it is idle. All later writes fail in any case; the callback lets an idle node stop too.
+    /// Calls `callback` once the log notices that a segment file was deleted, moved or replaced: before it
+    /// completes another write, or within about a second if it is idle. All later writes fail in any case;
+    /// the callback lets an idle node stop too.
     ///
     /// It runs on the writer's thread, so it must neither block nor own the log.
     pub fn on_lost_files(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
@@ -164,8 +168,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
     ///
     /// # Errors
     ///
-    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the group is already open, or the disk error that stopped the
-    /// log.
+    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the group is already open, or the disk error that
+    /// stopped the log.
     pub async fn group(&self, number: u64) -> io::Result<WalLog<C, K>> {
         let handle = GroupHandle::new(&self.open_log, number)?;
         // The previous handle of this group may have left requests in the queue.
@@ -177,8 +181,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> HostLog<C, K> {
     ///
     /// # Errors
     ///
-    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the group is open: drop its [`WalLog`] first. Or the disk error
-    /// that stopped the log.
+    /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the group is open: drop its [`WalLog`] first. Or the
+    /// disk error that stopped the log.
     pub async fn remove(&self, number: u64) -> io::Result<()> {
         GroupHandle::new(&self.open_log, number)?.call(Call::Remove).await
     }
@@ -291,7 +295,8 @@ impl GroupHandle {
             group.clone()
         };
         let handle = Self { open_log: open_log.clone(), group, progress };
-        // Checked after registering `progress`, so that a writer that is stopping either fails it or is seen here.
+        // Checked after registering `progress`, so that a writer that is stopping either fails it or is seen
+        // here.
         open_log.shared.failure.get().map_or(Ok(handle), |failure: &Failure| Err(failure.error()))
     }
 

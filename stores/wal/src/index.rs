@@ -11,8 +11,8 @@ use crate::frame::{GroupMeta, RawHardState};
 use crate::index::runs::Runs;
 use crate::records::Summary;
 
-/// The span after which an append starts a new run. It trades the size of the index against the distance that a read
-/// must scan.
+/// The span after which an append starts a new run. It trades the size of the index against the distance that
+/// a read must scan.
 pub(crate) const RUN_BYTES: u64 = 64 << 10;
 
 /// The location of one or more frames of a group.
@@ -26,8 +26,8 @@ pub(crate) struct Location {
     pub(crate) bytes: u64,
 }
 
-/// Consecutive entries in one segment, found by scanning from `location`. Truncated entries may follow them in the
-/// file; reads stop at `end`.
+/// Consecutive entries in one segment, found by scanning from `location`. Truncated entries may follow them
+/// in the file; reads stop at `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     /// The index of the first entry.
@@ -38,8 +38,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// The part of this run within `range`, if any. It keeps the offset, and its size is estimated from the entry
-    /// count.
+    /// The part of this run within `range`, if any. It keeps the offset, and its size is estimated from the
+    /// entry count.
     fn part(&self, range: Range<Index>) -> Option<Self> {
         let (first, end) = (self.first.max(range.start), self.end.min(range.end));
         let bytes = |count: u64| (self.location.bytes * count / (self.end - self.first)).max(1);
@@ -86,16 +86,17 @@ impl LiveBytes {
 
 /// The durable state of one group.
 ///
-/// Invariant: `runs` are sorted by index and disjoint. They cover every live entry, except during recovery, when
-/// relocated entries may not have been replayed yet. `term_starts` holds the first known entry of each term.
+/// Invariant: `runs` are sorted by index and disjoint. They cover every live entry, except during recovery,
+/// when relocated entries may not have been replayed yet. `term_starts` holds the first known entry of each
+/// term.
 #[derive(Debug, Default)]
 pub(crate) struct GroupState {
     meta: GroupMeta,
     runs: Runs,
     term_starts: VecDeque<LogId>,
     memberships: VecDeque<Index>,
-    /// Set by a truncation. The next append must start a new run, because a scan of the last run would find the
-    /// truncated entries first.
+    /// Set by a truncation. The next append must start a new run, because a scan of the last run would find
+    /// the truncated entries first.
     needs_new_run: bool,
     /// Counts truncations, so that a read in several steps can detect one.
     truncations: u64,
@@ -138,7 +139,8 @@ impl GroupState {
         (next < live.end).then_some(next..live.end)
     }
 
-    /// The term of a live entry or of the last purged one. Returns 0 if recovery has not located the entry yet.
+    /// The term of a live entry or of the last purged one. Returns 0 if recovery has not located the entry
+    /// yet.
     pub(crate) fn term_at(&self, index: Index) -> Term {
         if index == self.meta.purged.index {
             return self.meta.purged.term;
@@ -215,8 +217,8 @@ impl GroupState {
         }
     }
 
-    /// Records term boundaries and membership indexes. Terms never decrease, so all entries between two of the same
-    /// term have that term.
+    /// Records term boundaries and membership indexes. Terms never decrease, so all entries between two of
+    /// the same term have that term.
     fn record_summary(&mut self, entries: &Summary) {
         for start in std::iter::once(&entries.first).chain(&entries.term_changes) {
             let at = self.term_starts.partition_point(|known| known.index < start.index);
@@ -423,8 +425,8 @@ mod tests {
         assert!(fixture.state.check_relocated(&entries(2, 3..5)).is_err(), "the term differs");
     }
 
-    /// Recovery starts at the oldest remaining segment. Entries of removed segments appear later as relocated copies,
-    /// in any order.
+    /// Recovery starts at the oldest remaining segment. Entries of removed segments appear later as relocated
+    /// copies, in any order.
     #[test]
     fn relocated_entries_fill_gaps_during_recovery() {
         let meta = GroupMeta { last: LogId::new(3, 30), ..GroupMeta::default() };

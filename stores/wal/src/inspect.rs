@@ -109,7 +109,8 @@ pub fn is_log_file(name: &str) -> bool {
     name == LOCK || segment_number(name).is_some() || is_temporary(name)
 }
 
-/// Runs the checks of recovery without changing any file. Returns `None` if there is no log. The log must not be open.
+/// Runs the checks of recovery without changing any file. Returns `None` if there is no log. The log must not
+/// be open.
 ///
 /// # Errors
 ///
@@ -118,7 +119,8 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Option<Verified>, OpenError> {
     verify_with(disk, None, |_| Ok(()))
 }
 
-/// Like [`verify`], and also rejects a log that belongs to another node or whose [`EntryCodec`] is not named `codec`.
+/// Like [`verify`], and also rejects a log that belongs to another node or whose [`EntryCodec`] is not named
+/// `codec`.
 ///
 /// # Errors
 ///
@@ -185,8 +187,8 @@ pub enum Item<'a> {
         /// The decoded header.
         header: SegmentHeader,
     },
-    /// A segment whose header is corrupt or unsupported. Its frames are skipped, because their checksums depend on the
-    /// header.
+    /// A segment whose header is corrupt or unsupported. Its frames are skipped, because their checksums
+    /// depend on the header.
     Unreadable {
         /// The path of the segment.
         file: PathBuf,
@@ -313,8 +315,8 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Visits the log from the oldest segment to the newest, until `visit` breaks. Also works on a corrupt log, and on an
-/// open one, where a write in flight may appear torn.
+/// Visits the log from the oldest segment to the newest, until `visit` breaks. Also works on a corrupt log,
+/// and on an open one, where a write in flight may appear torn.
 ///
 /// # Errors
 ///
@@ -371,7 +373,8 @@ fn walk_frames(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Returns the offset of the next intact frame after `from`, or else the file length, and whether the gap is all zeros.
+/// Returns the offset of the next intact frame after `from`, or else the file length, and whether the gap is
+/// all zeros.
 fn next_frame(reader: &mut BlockReader<'_>, from: u64, id: SegmentId) -> io::Result<(u64, bool)> {
     let mut next = from + ALIGN;
     let end = loop {

@@ -1,9 +1,10 @@
 //! A segmented write-ahead log (WAL) for one Raft group or many.
 //!
-//! [`WalLog`] is a durable [`RaftLogStorage`](openconsensus::RaftLogStorage) with group commit: all pending calls share
-//! one write and one fsync. Segments are preallocated and recycled, and entries are stored in their wire encoding. For
-//! Multi-Raft, [`HostLog`] lets all groups share segments and fsyncs, and [`WalGroups`] adds all that a host stores besides
-//! their state machines. The futures run on any executor and never block; opening does.
+//! [`WalLog`] is a durable [`RaftLogStorage`](openconsensus::RaftLogStorage) with group commit: all pending
+//! calls share one write and one fsync. Segments are preallocated and recycled, and entries are stored in
+//! their wire encoding. For Multi-Raft, [`HostLog`] lets all groups share segments and fsyncs, and
+//! [`WalGroups`] adds all that a host stores besides their state machines. The futures run on any executor
+//! and never block; opening does.
 //!
 //! ```
 //! use futures::executor::block_on;
@@ -25,8 +26,9 @@
 //!
 //! # In memory
 //!
-//! A sparse index holds one position per 64 KiB, the terms, and the indexes of membership entries: under 1 MiB for ten
-//! million entries of 256 bytes. The core caches recent entries; older ones are read from the files.
+//! A sparse index holds one position per 64 KiB, the terms, and the indexes of membership entries: under 1
+//! MiB for ten million entries of 256 bytes. The core caches recent entries; older ones are read from the
+//! files.
 //!
 #![doc = include_str!("../FORMAT.md")]
 #![forbid(unsafe_code)]

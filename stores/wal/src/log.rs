@@ -24,19 +24,20 @@ use crate::shared::{Call, Group};
 
 /// The log and hard state of one Raft group, in its own directory or in a shared [`HostLog`].
 ///
-/// A call completes after its fsync. Three threads do the I/O: one writes, one reads, and one preallocates segments.
-/// The calling task encodes and decodes entries. A log of any length needs at most 22 file descriptors, plus one for each spare
-/// segment.
+/// A call completes after its fsync. Three threads do the I/O: one writes, one reads, and one preallocates
+/// segments. The calling task encodes and decodes entries. A log of any length needs at most 22 file
+/// descriptors, plus one for each spare segment.
 ///
-/// A failed write is not retried, and all later writes return its error. Readers keep working. Reopening recovers every
-/// durable write.
+/// A failed write is not retried, and all later writes return its error. Readers keep working. Reopening
+/// recovers every durable write.
 ///
 /// **On a full disk**, writes succeed while they fit into the current or a spare segment
-/// ([`WalOptions::segments_ready_min`]). The next fails with [`StorageFull`](io::ErrorKind::StorageFull) and closes the
-/// log. It reopens on a full disk. To write again, free space, or purge entries so that a segment is recycled.
+/// ([`WalOptions::segments_ready_min`]). The next fails with [`StorageFull`](io::ErrorKind::StorageFull) and
+/// closes the log. It reopens on a full disk. To write again, free space, or purge entries so that a segment
+/// is recycled.
 ///
-/// Queued calls still complete after a drop. Dropping the last user of the directory closes the log, and remaining
-/// readers then fail.
+/// Queued calls still complete after a drop. Dropping the last user of the directory closes the log, and
+/// remaining readers then fail.
 #[doc(alias = "write-ahead log", alias = "group commit")]
 pub struct WalLog<C: TypeConfig, K: EntryCodec<C>> {
     handle: GroupHandle,
@@ -61,12 +62,13 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         HostLog::open_dir_if(dir, identity, options, accept)?.only_group()
     }
 
-    /// Like [`open`](Self::open), but first decodes every entry and passes the state of the log to `check`. If either
-    /// fails, no segment is created or changed. Reads the live entries a second time.
+    /// Like [`open`](Self::open), but first decodes every entry and passes the state of the log to `check`.
+    /// If either fails, no segment is created or changed. Reads the live entries a second time.
     ///
     /// # Errors
     ///
-    /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of `open`.
+    /// [`OpenError::UnsupportedFormat`] if `K` cannot decode an entry, the error of `check`, or an error of
+    /// `open`.
     pub fn open_checked(
         dir: impl AsRef<Path>,
         identity: &Identity,
@@ -107,8 +109,9 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalLog<C, K> {
         self.handle.report()
     }
 
-    /// Calls `callback` once the log notices that a segment file was deleted, moved or replaced: before it completes another write, or
-    /// within about a second if it is idle. All later writes fail in any case; the callback lets an idle node stop too.
+    /// Calls `callback` once the log notices that a segment file was deleted, moved or replaced: before it
+    /// completes another write, or within about a second if it is idle. All later writes fail in any case;
+    /// the callback lets an idle node stop too.
     ///
     /// It runs on the writer's thread, so it must neither block nor own the log.
     pub fn on_lost_files(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
@@ -146,7 +149,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> RaftLogStorage<C> for WalLog<C, K> {
         self.handle.free_space()
     }
 
-    // Each write method queues its request before it returns, so a write does not depend on its future being polled.
+    // Each write method queues its request before it returns, so a write does not depend on its future being
+    // polled.
 
     fn load(&mut self) -> impl Future<Output = io::Result<LogState<C>>> + MaybeSend {
         std::future::ready(state::<C, K>(self.handle.group()))

@@ -65,13 +65,14 @@ pub(crate) struct Opened {
 
 /// Opens or creates the log on `disk`, whose lock the caller holds.
 ///
-/// An existing log opens on a full disk, because recovery only overwrites allocated bytes. The order of the steps
-/// matters:
+/// An existing log opens on a full disk, because recovery only overwrites allocated bytes. The order of the
+/// steps matters:
 ///
 /// 1. Scan the log and call `accept`. Both only read, so a rejected log stays unchanged.
 /// 2. Fsync the older segments, the spares and the directory, before any file is removed.
 /// 3. Rewrite and fsync the last write, so that all that the scan found is durable before it is reported.
-/// 4. Zero and fsync the remains of a torn write in zero-filled segments, which the next torn-tail check relies on.
+/// 4. Zero and fsync the remains of a torn write in zero-filled segments, which the next torn-tail check
+///    relies on.
 /// 5. Seal the older segments, now that the first frame of the last one is durable.
 pub(crate) fn open<D: Disk>(
     disk: Arc<D>,
@@ -150,8 +151,8 @@ fn create<D: Disk>(disk: &Arc<D>, owner: &Owner<'_>, options: &WalOptions) -> Re
     scan(&**disk, Some(owner))?.ok_or_else(|| About(&path).damaged("it disappeared after its creation"))
 }
 
-/// Fsyncs the directory, and all segments but the last, which [`rewrite_end`] covers. A killed process may have left a rename or a
-/// removal unsynced, and a copy of the log may be unsynced altogether.
+/// Fsyncs the directory, and all segments but the last, which [`rewrite_end`] covers. A killed process may
+/// have left a rename or a removal unsynced, and a copy of the log may be unsynced altogether.
 fn sync_existing<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     for segment in scan.segments.iter().rev().skip(1).chain(&scan.spares) {
         open_file(disk, segment)?
@@ -161,13 +162,15 @@ fn sync_existing<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     Disk::sync_folder(disk).map_err(|error| About(&disk.path("")).io(error))
 }
 
-/// Writes the seals that are missing, as after a crash. Also rewrites the latest, whose fsync may have failed.
+/// Writes the seals that are missing, as after a crash. Also rewrites the latest, whose fsync may have
+/// failed.
 fn seal_older<D: Disk>(disk: &D, scan: &Scan) -> Result<(), OpenError> {
     let older = scan.segments.iter().zip(&scan.segment_ends).rev().skip(1);
     for (age, (segment, end)) in older.enumerate() {
         if age == 0 || !end.is_sealed {
             match seal::write(&open_file(disk, segment)?, segment.id, end.offset) {
-                // Marks have used up the end of the file. The log must open on a full disk, and the next start tries again.
+                // Marks have used up the end of the file. The log must open on a full disk, and the next
+                // start tries again.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     tracing::warn!(segment = segment.id.number, %error, "cannot seal a segment");
                 }
@@ -190,8 +193,9 @@ fn remove_leftovers<D: Disk>(disk: &D) -> Result<(), OpenError> {
 
 /// Rewrites the last write in place and fsyncs it, since no later frame proves that it is durable.
 ///
-/// An fsync alone is not enough. After a failed fsync the kernel may mark the pages clean, and keep serving data that
-/// never reached the disk. Writing the same bytes dirties them again, and is harmless if a crash tears it.
+/// An fsync alone is not enough. After a failed fsync the kernel may mark the pages clean, and keep serving
+/// data that never reached the disk. Writing the same bytes dirties them again, and is harmless if a crash
+/// tears it.
 fn rewrite_end(end: &End, file: &dyn DiskFile) -> io::Result<()> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let mut reader = BlockReader::new(file, CHUNK_BYTES as usize)?;

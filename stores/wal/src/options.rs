@@ -5,26 +5,27 @@ use std::io;
 /// Sizes and limits of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// The size of a segment. Larger ones are allocated less often and removed later. There are at least two, and an
-    /// oversized entry extends its segment. 64 KiB to 1 GiB; default 64 MiB. On a small disk, a new segment takes at most
-    /// 1/64 of the space that is available to the log, or 1 MiB. A new log needs a disk of 32 MiB, or of 32 segments if that is less.
+    /// The size of a segment. Larger ones are allocated less often and removed later. There are at least two,
+    /// and an oversized entry extends its segment. 64 KiB to 1 GiB; default 64 MiB. On a small disk, a new
+    /// segment takes at most 1/64 of the space that is available to the log, or 1 MiB. A new log needs a disk
+    /// of 32 MiB, or of 32 segments if that is less.
     pub segment_bytes: u64,
-    /// The minimum number of preallocated spare segments. Writes use them without waiting, even on a full disk. 1 to
-    /// 64; default 1.
+    /// The minimum number of preallocated spare segments. Writes use them without waiting, even on a full
+    /// disk. 1 to 64; default 1.
     pub segments_ready_min: usize,
-    /// The maximum number of spare segments. Up to this number, purged segments are recycled. `segments_ready_min` to
-    /// 64; default 2.
+    /// The maximum number of spare segments. Up to this number, purged segments are recycled.
+    /// `segments_ready_min` to 64; default 2.
     pub segments_ready_max: usize,
     /// The maximum size of a group commit. A larger entry is written alone. 4 KiB to 64 MiB; default 4 MiB.
     pub group_bytes_max: u64,
-    /// The maximum size of a frame, the unit of checksums and reads. A larger entry gets its own frame. 1 KiB to 16
-    /// MiB; default 64 KiB.
+    /// The maximum size of a frame, the unit of checksums and reads. A larger entry gets its own frame. 1 KiB
+    /// to 16 MiB; default 64 KiB.
     pub frame_bytes_max: u64,
-    /// How long the idle writer spins before it sleeps, since waking it costs more than a small write. It stops
-    /// spinning when that does not pay. 0 (never) to 1,000; default 50.
+    /// How long the idle writer spins before it sleeps, since waking it costs more than a small write. It
+    /// stops spinning when that does not pay. 0 (never) to 1,000; default 50.
     pub spin_us_max: u64,
-    /// Whether a background thread allocates and removes segments. If false, the writer does so between writes and
-    /// does nothing while idle, which makes tests deterministic. Default true.
+    /// Whether a background thread allocates and removes segments. If false, the writer does so between
+    /// writes and does nothing while idle, which makes tests deterministic. Default true.
     pub housekeeping_aside: bool,
 }
 

@@ -1,8 +1,8 @@
 //! The request queue of the writer thread, and the completion of requests.
 //!
-//! Waking a parked thread costs as much as a small write to a fast disk. So producers unpark the writer only if it is
-//! parked, and the writer spins briefly before it parks, as long as spinning finds work. Each caller is woken once per
-//! call, before any housekeeping.
+//! Waking a parked thread costs as much as a small write to a fast disk. So producers unpark the writer only
+//! if it is parked, and the writer spins briefly before it parks, as long as spinning finds work. Each caller
+//! is woken once per call, before any housekeeping.
 
 use std::future::Future;
 use std::io;
@@ -53,8 +53,8 @@ impl<R> Queue<R> {
     }
 
     fn notify(&self) {
-        // `SeqCst` orders this store with that of `is_parked`. Either this thread sees that the consumer is parked, or
-        // the consumer sees `has_work` before it parks.
+        // `SeqCst` orders this store with that of `is_parked`. Either this thread sees that the consumer is
+        // parked, or the consumer sees `has_work` before it parks.
         self.has_work.store(true, Ordering::SeqCst);
         if self.is_parked.swap(false, Ordering::SeqCst)
             && let Some(consumer) = self.consumer.get()
@@ -73,7 +73,8 @@ impl<R> Queue<R> {
         self.has_work.load(Ordering::SeqCst)
     }
 
-    /// Moves all pending requests into `taken`, which must be empty. If there are none, waits for at most `idle_after`.
+    /// Moves all pending requests into `taken`, which must be empty. If there are none, waits for at most
+    /// `idle_after`.
     pub(crate) fn take(
         &self,
         taken: &mut Vec<R>,
@@ -176,7 +177,8 @@ impl Spinner {
     }
 }
 
-/// A sticky error, which every later call returns. After a failed write, the contents of the disk are unknown.
+/// A sticky error, which every later call returns. After a failed write, the contents of the disk are
+/// unknown.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     kind: io::ErrorKind,
@@ -235,7 +237,8 @@ impl Progress {
     }
 }
 
-/// The result of one call. `Progress` has a single waker, so only one call per handle may be awaited at a time.
+/// The result of one call. `Progress` has a single waker, so only one call per handle may be awaited at a
+/// time.
 #[must_use = "the outcome may be an error"]
 pub(crate) struct Completion<'a> {
     progress: &'a Progress,

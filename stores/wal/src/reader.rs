@@ -31,8 +31,9 @@ const OVERHEAD_BYTES: u64 = 48 - 13;
 
 /// Reads a [`WalLog`](crate::WalLog) concurrently with its writer. Clones are cheap and share one thread.
 ///
-/// A wrong checksum fails with [`InvalidData`](io::ErrorKind::InvalidData), and an intact entry that the codec cannot
-/// decode with [`Unsupported`](io::ErrorKind::Unsupported). The polling task decodes the entries.
+/// A wrong checksum fails with [`InvalidData`](io::ErrorKind::InvalidData), and an intact entry that the
+/// codec cannot decode with [`Unsupported`](io::ErrorKind::Unsupported). The polling task decodes the
+/// entries.
 pub struct WalReader<C: TypeConfig, K: EntryCodec<C>> {
     handle: Handle<ReadWorker>,
     group: Arc<Group>,
@@ -57,8 +58,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> WalReader<C, K> {
             loop {
                 let chunk = self.chunk(next..range.end, bytes_max.saturating_sub(bytes), truncations).await?;
                 if chunk.is_stale {
-                    // The earlier chunks may hold entries that have since been removed. Do not mix them with newer
-                    // ones.
+                    // The earlier chunks may hold entries that have since been removed. Do not mix them with
+                    // newer ones.
                     continue 'retry;
                 }
                 truncations = Some(chunk.truncations);
@@ -204,8 +205,8 @@ impl ReadWorker {
 
     /// Returns `None` if the first entry of `range` is not live.
     fn plan(&self, group: &Group, range: Range<Index>) -> Option<Plan> {
-        // The writer drops a segment only after no run refers to it. So while this lock is held, the segment of each
-        // run exists.
+        // The writer drops a segment only after no run refers to it. So while this lock is held, the segment
+        // of each run exists.
         let state = lock(&group.state);
         let live = state.live();
         if range.is_empty() || !live.contains(&range.start) {
@@ -291,8 +292,8 @@ pub(crate) fn read_run(
                 return Err(corrupt_frame(offset));
             };
             let count = u64::from_le_bytes(counts) as u32;
-            // Skip earlier frames without verifying their bodies. If corruption makes this skip the wanted frame, the
-            // read still fails: it reaches a later entry or the end of the frames.
+            // Skip earlier frames without verifying their bodies. If corruption makes this skip the wanted
+            // frame, the read still fails: it reaches a later entry or the end of the frames.
             if records.next < u64::from_le_bytes(first).saturating_add(u64::from(count)) {
                 let frame = reader.frame(offset, segment.id)?;
                 let decoded = frame.and_then(|(header, body)| FrameBody::decode(header.kind, body));

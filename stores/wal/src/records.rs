@@ -64,8 +64,8 @@ impl Record {
     }
 }
 
-/// Adds records to `summary` while they fit into `bytes_max`, and returns their size. An empty summary takes one record
-/// of any size. Returns `None` if a record is malformed or its term decreases.
+/// Adds records to `summary` while they fit into `bytes_max`, and returns their size. An empty summary takes
+/// one record of any size. Returns `None` if a record is malformed or its term decreases.
 fn take(records: &[u8], first: Index, bytes_max: u64, summary: &mut Summary) -> Option<usize> {
     let mut at = 0;
     while at < records.len() {
@@ -119,8 +119,8 @@ impl<'a> RecordSplitter<'a> {
         Self { parts, offset: 0 }
     }
 
-    /// Takes the records for the next frame, starting at entry `first`: as many as fit into `bytes_max`, and at least
-    /// one. Returns `None` when no records remain.
+    /// Takes the records for the next frame, starting at entry `first`: as many as fit into `bytes_max`, and
+    /// at least one. Returns `None` when no records remain.
     pub(crate) fn take(
         &mut self,
         first: Index,
@@ -146,8 +146,8 @@ impl<'a> RecordSplitter<'a> {
     }
 }
 
-/// Summarizes `records`. Returns `None` unless they are exactly `count` well-formed records, and `first` and `count`
-/// are nonzero.
+/// Summarizes `records`. Returns `None` unless they are exactly `count` well-formed records, and `first` and
+/// `count` are nonzero.
 pub(crate) fn summarize(records: &[u8], first: Index, count: u32) -> Option<Summary> {
     let mut summary = Summary::default();
     take(records, first, u64::MAX, &mut summary)?;

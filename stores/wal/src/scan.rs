@@ -1,5 +1,5 @@
-//! The read-only pass of recovery: replays all segments, finds the end of the log, and checks that no durable frame is
-//! missing.
+//! The read-only pass of recovery: replays all segments, finds the end of the log, and checks that no durable
+//! frame is missing.
 //!
 //! Replay stops at the first invalid frame. [`crate::torn_tail`] then decides whether that is the true end or
 //! corruption. At most two segments are open at a time.
@@ -242,8 +242,8 @@ impl Replayer {
                 continue;
             }
             if position == 0 {
-                // The oldest segment always has a durable frame. Segment 1 gets one before it is renamed into place,
-                // and any other before its predecessors are removed.
+                // The oldest segment always has a durable frame. Segment 1 gets one before it is renamed into
+                // place, and any other before its predecessors are removed.
                 let what = format!("the first frame, at offset {SEGMENT_HEADER_BYTES}, cannot be read");
                 return Err(About(&path).damaged(what));
             }
@@ -252,8 +252,8 @@ impl Replayer {
         Ok(segments.len())
     }
 
-    /// Replays the frames of one segment while they are intact and in sequence, and returns whether there were any.
-    /// `previous` is the path of the preceding segment.
+    /// Replays the frames of one segment while they are intact and in sequence, and returns whether there
+    /// were any. `previous` is the path of the preceding segment.
     fn replay_segment(
         &mut self,
         path: &Path,
@@ -266,8 +266,8 @@ impl Replayer {
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         while let Some((header, body)) = reader.frame(offset, segment.id).map_err(|error| about.io(error))? {
             let is_first = offset == SEGMENT_HEADER_BYTES as u64;
-            // A frame with an old sequence number is left over from a torn write. One with a higher `synced` proves
-            // that frames are missing, which `check_tail` reports.
+            // A frame with an old sequence number is left over from a torn write. One with a higher `synced`
+            // proves that frames are missing, which `check_tail` reports.
             let follows = self.last < header.sequence && header.synced <= self.last;
             if !is_first && !follows {
                 break;
@@ -314,8 +314,8 @@ impl Replayer {
         Ok(is_used)
     }
 
-    /// Checks that the previous segment was replayed to its end. The `Begin` frame at `path` records that end: its
-    /// `synced` is the last sequence number, and `previous_end` the offset.
+    /// Checks that the previous segment was replayed to its end. The `Begin` frame at `path` records that
+    /// end: its `synced` is the last sequence number, and `previous_end` the offset.
     fn check_previous_end(
         &self,
         previous: &Path,
@@ -344,8 +344,8 @@ impl Replayer {
         }
         for (id, meta) in found {
             let mut replayed = self.groups.get(id).map_or_default(|group| group.meta().clone());
-            // The term of the last entry is unknown if that entry is in a removed segment and its relocated copy comes
-            // later.
+            // The term of the last entry is unknown if that entry is in a removed segment and its relocated
+            // copy comes later.
             if replayed.last.term == 0 {
                 replayed.last.term = meta.last.term;
             }

@@ -1,8 +1,9 @@
 //! Seals: a full segment records that the log continues in the next one.
 //!
-//! Without a seal, a log that has lost its newest segments looks as if it had never started them. The seal is in the older segment,
-//! so it survives whatever the newer files do not. It is written after the first write to the next segment is durable, and before
-//! that write is acknowledged. It lies after the last frame, where releases without seals read nothing.
+//! Without a seal, a log that has lost its newest segments looks as if it had never started them. The seal is
+//! in the older segment, so it survives whatever the newer files do not. It is written after the first write
+//! to the next segment is durable, and before that write is acknowledged. It lies after the last frame, where
+//! releases without seals read nothing.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -19,10 +20,11 @@ const MAGIC: &[u8; 6] = b"OCSEAL";
 const VERSION: u16 = 1;
 const SEAL_BYTES: usize = 24;
 
-/// Makes the log in `dir` open although it has lost its newest segments, and returns whether it had. Any other log stays unchanged.
+/// Makes the log in `dir` open although it has lost its newest segments, and returns whether it had. Any
+/// other log stays unchanged.
 ///
-/// **The log then lacks votes and entries that its node has acknowledged.** Call this only on a copy, and pass that only to
-/// [`recover_cluster`](openconsensus::recover_cluster).
+/// **The log then lacks votes and entries that its node has acknowledged.** Call this only on a copy, and
+/// pass that only to [`recover_cluster`](openconsensus::recover_cluster).
 ///
 /// # Errors
 ///
@@ -52,7 +54,8 @@ impl SegmentEnd {
     }
 }
 
-/// Durably seals the segment `id`, whose frames end at `offset`. The first frame of the next segment must be durable.
+/// Durably seals the segment `id`, whose frames end at `offset`. The first frame of the next segment must be
+/// durable.
 pub(crate) fn write(file: &dyn DiskFile, id: SegmentId, offset: u64) -> io::Result<()> {
     overwrite(file, offset, &encode(id))
 }

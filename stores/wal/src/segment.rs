@@ -108,8 +108,8 @@ impl<'a> BlockReader<'a> {
         Ok(Self { block_bytes, ..Self::growing(file, block_bytes, Vec::new())? })
     }
 
-    /// A reader that reuses `buffer` and starts with small blocks. In a shared log, a group's entries may be followed
-    /// by frames of other groups, so a large first read would be wasted.
+    /// A reader that reuses `buffer` and starts with small blocks. In a shared log, a group's entries may be
+    /// followed by frames of other groups, so a large first read would be wasted.
     pub(crate) fn growing(
         file: &'a dyn DiskFile,
         block_bytes_max: usize,
@@ -164,7 +164,8 @@ impl<'a> BlockReader<'a> {
         let remaining = self.len_bytes.saturating_sub(offset);
         let wanted = (min_bytes.max(self.block_bytes) as u64).min(remaining) as usize;
         if self.buffer.len() < wanted {
-            // `resize` writes one byte at a time in debug builds, which would double the duration of the tests.
+            // `resize` writes one byte at a time in debug builds, which would double the duration of the
+            // tests.
             let mut larger = vec![0; wanted];
             larger[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
             self.buffer = larger;
@@ -184,7 +185,8 @@ impl<'a> BlockReader<'a> {
         Ok(())
     }
 
-    /// The frame header at `offset`, if it is intact and its body fits into the file. Does not verify the body.
+    /// The frame header at `offset`, if it is intact and its body fits into the file. Does not verify the
+    /// body.
     pub(crate) fn header(&mut self, offset: u64, id: SegmentId) -> io::Result<Option<FrameHeader>> {
         self.summed_bytes += FRAME_HEADER_BYTES as u64;
         let header = FrameHeader::decode(self.at(offset, FRAME_HEADER_BYTES)?, id);
@@ -201,8 +203,8 @@ impl<'a> BlockReader<'a> {
         Ok((crc32fast::hash(body) == header.body_crc).then_some((header, body)))
     }
 
-    /// Finds the first intact frame header at or after `from`, and its offset. Reads no bodies, so the cost is linear
-    /// in the file size whatever lengths the headers claim.
+    /// Finds the first intact frame header at or after `from`, and its offset. Reads no bodies, so the cost
+    /// is linear in the file size whatever lengths the headers claim.
     pub(crate) fn find_header(&mut self, from: u64, id: SegmentId) -> io::Result<Option<(u64, FrameHeader)>> {
         let mut at = from;
         while at < self.len_bytes {

@@ -19,8 +19,8 @@ use crate::space;
 
 /// The size of each write when zero-filling.
 const ZEROS_BYTES: usize = 256 << 10;
-/// Zero-filling fsyncs after this many bytes, so that an fsync of the log never waits for a whole segment of dirty
-/// pages.
+/// Zero-filling fsyncs after this many bytes, so that an fsync of the log never waits for a whole segment of
+/// dirty pages.
 const ZEROS_SYNC_BYTES: u64 = 512 << 10;
 
 /// How a new segment gets its zeros.
@@ -29,15 +29,16 @@ pub(crate) enum Fill {
     /// They are written, so that later writes change no file system metadata. That makes small fsyncs faster.
     #[default]
     Write,
-    /// Their space is only reserved, by [`DiskFile::allocate`]. Writing them would take half of the bandwidth that large writes need.
+    /// Their space is only reserved, by [`DiskFile::allocate`]. Writing them would take half of the bandwidth
+    /// that large writes need.
     Reserve,
 }
 
 /// Creates, recycles and removes segment files.
 ///
-/// A segment is prepared under a temporary name. Then the file is fsynced, it is renamed, and the directory is fsynced.
-/// So a file with a segment's name always has a durable header, and its name is durable before a write to it is
-/// acknowledged.
+/// A segment is prepared under a temporary name. Then the file is fsynced, it is renamed, and the directory
+/// is fsynced. So a file with a segment's name always has a durable header, and its name is durable before a
+/// write to it is acknowledged.
 pub(crate) struct SegmentAllocator {
     disk: Arc<dyn AnyDisk>,
     files: Arc<FileCache>,
@@ -50,8 +51,8 @@ pub(crate) struct SegmentAllocator {
     stored_bytes: u64,
     /// The free space at the latest measurement, if it is known.
     free_bytes: Option<u64>,
-    /// An empty file, opened in advance, so that the next allocation works even if the process has run out of file
-    /// descriptors.
+    /// An empty file, opened in advance, so that the next allocation works even if the process has run out of
+    /// file descriptors.
     prepared: Option<Arc<dyn DiskFile>>,
 }
 
@@ -113,8 +114,8 @@ impl SegmentAllocator {
         }
     }
 
-    /// Allocates a zero-filled segment with `first_frame` after its header. Aborts with an error once `is_wanted` returns
-    /// false.
+    /// Allocates a zero-filled segment with `first_frame` after its header. Aborts with an error once
+    /// `is_wanted` returns false.
     pub(crate) fn allocate(
         &mut self,
         first_frame: &[u8],
@@ -150,8 +151,8 @@ impl SegmentAllocator {
         self.publish(&temporary_name(TEMPORARY_NUMBER), file, &header)
     }
 
-    /// Recycles `old` if a spare `is_wanted` and it has the standard size, and otherwise deletes it. On success, the
-    /// removal of its old name is durable.
+    /// Recycles `old` if a spare `is_wanted` and it has the standard size, and otherwise deletes it. On
+    /// success, the removal of its old name is durable.
     fn retire(&mut self, old: &Arc<Segment>, is_wanted: bool) -> io::Result<Option<OpenSegment>> {
         // A reader that still holds the segment must not see it overwritten.
         let is_unshared = Arc::strong_count(old) == 1;
@@ -181,12 +182,13 @@ impl SegmentAllocator {
         Ok(None)
     }
 
-    /// Gives `old` the next segment number. Its stale frames remain, but fail their checksums, which cover that number.
+    /// Gives `old` the next segment number. Its stale frames remain, but fail their checksums, which cover
+    /// that number.
     fn recycle(&mut self, old: &Segment, file: Arc<dyn DiskFile>) -> io::Result<OpenSegment> {
         let temporary = temporary_name(self.next_number);
         self.disk.rename(&old.name(), &temporary)?;
-        // The old name must be durably gone before the header changes, and before the next segment is removed.
-        // Otherwise a crash could leave a mismatched header or a gap.
+        // The old name must be durably gone before the header changes, and before the next segment is
+        // removed. Otherwise a crash could leave a mismatched header or a gap.
         self.disk.sync_folder()?;
         let header = SegmentHeader { number: self.next_number, is_blank: false, ..self.header.clone() };
         file.write_at(0, &[IoSlice::new(&header.encode())])?;
@@ -208,7 +210,8 @@ impl SegmentAllocator {
     }
 }
 
-/// Zero-fills `from..to`, with periodic fsyncs but no final one. Aborts with an error once `is_wanted` returns false.
+/// Zero-fills `from..to`, with periodic fsyncs but no final one. Aborts with an error once `is_wanted`
+/// returns false.
 pub(crate) fn write_zeros(
     file: &dyn DiskFile,
     from: u64,
@@ -235,9 +238,9 @@ pub(crate) fn write_zeros(
 
 /// The spare segments, and the obsolete segments that await recycling or removal.
 ///
-/// Normally a [background thread](Self::run) does the work. If the writer finds no spare, it locks `allocator` and
-/// allocates one itself. So the writer may wait for an allocation in progress, but never for a thread that has not
-/// started.
+/// Normally a [background thread](Self::run) does the work. If the writer finds no spare, it locks
+/// `allocator` and allocates one itself. So the writer may wait for an allocation in progress, but never for
+/// a thread that has not started.
 pub(crate) struct SegmentPool {
     /// Lock order: `allocator`, then `state`.
     allocator: Mutex<SegmentAllocator>,
@@ -255,7 +258,8 @@ pub(crate) struct SegmentPool {
 struct State {
     /// Sorted by segment number.
     spares: VecDeque<OpenSegment>,
-    /// Oldest first. Each is durably removed before the next, so that a crash leaves no gap in the segment numbers.
+    /// Oldest first. Each is durably removed before the next, so that a crash leaves no gap in the segment
+    /// numbers.
     obsolete: VecDeque<Arc<Segment>>,
     /// What suits the writes of the last full segment.
     fill: Fill,
@@ -355,7 +359,8 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Takes the next segment. If there is no spare, allocates one, and retries once on failure. `fill` applies to new segments from now on.
+    /// Takes the next segment. If there is no spare, allocates one, and retries once on failure. `fill`
+    /// applies to new segments from now on.
     pub(crate) fn take(&self, fill: Fill) -> io::Result<OpenSegment> {
         lock(&self.state).fill = fill;
         if let Some(segment) = self.take_spare() {

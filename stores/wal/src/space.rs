@@ -1,7 +1,8 @@
-//! Fits the log to its disk: its files may take a quarter of the *available* space, which is the free space plus those files.
+//! Fits the log to its disk: its files may take a quarter of the *available* space, which is the free space
+//! plus those files.
 //!
-//! The nodes keep their entries within a tenth of it. The rest of the quarter is for purged entries that share a segment with
-//! live ones, and for the unwritten segments.
+//! The nodes keep their entries within a tenth of it. The rest of the quarter is for purged entries that
+//! share a segment with live ones, and for the unwritten segments.
 
 use std::io;
 
@@ -9,12 +10,15 @@ use std::io;
 const SEGMENT_DIVISOR: u64 = 64;
 /// Smaller segments would be allocated too often.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Beyond this fraction (1/6), the segments in use leave only what the spares and relocation itself need of the quarter.
+/// Beyond this fraction (1/6), the segments in use leave only what the spares and relocation itself need of
+/// the quarter.
 const TIGHT_DIVISOR: u64 = 6;
-/// However small their disk, nodes compact no less than 16 segments of the smallest size. Their states need as much again.
+/// However small their disk, nodes compact no less than 16 segments of the smallest size. Their states need
+/// as much again.
 const DISK_SEGMENTS_MIN: u64 = 32;
 
-/// The size of a new segment. A limit is a power of two, so that it seldom changes and old segments can be recycled.
+/// The size of a new segment. A limit is a power of two, so that it seldom changes and old segments can be
+/// recycled.
 pub(crate) fn segment_bytes(configured: u64, available: u64) -> u64 {
     configured.min(1 << (available / SEGMENT_DIVISOR).max(SEGMENT_BYTES_MIN).ilog2())
 }

@@ -12,7 +12,8 @@ use crate::segment_pool::SegmentPool;
 use crate::shared::{Request, Shared};
 use crate::writer::Writer;
 
-/// After this long without a write, the writer appends a mark to prove that the last write was fsynced, and checks its files.
+/// After this long without a write, the writer appends a mark to prove that the last write was fsynced, and
+/// checks its files.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts both threads. The writer thread releases `disk_lock` only after the housekeeping thread has exited.
@@ -77,7 +78,8 @@ impl WriterThread {
         }
     }
 
-    /// Releases and relocates old segments. Runs after the callers have been woken, to keep it off their latency.
+    /// Releases and relocates old segments. Runs after the callers have been woken, to keep it off their
+    /// latency.
     fn reclaim_space(&mut self) -> io::Result<()> {
         self.writer.release_segments();
         self.run_inline_housekeeping();
@@ -99,8 +101,8 @@ impl WriterThread {
 
 /// Runs the segment pool, on a background thread if so configured.
 ///
-/// Dropping it stops and joins the thread. So even if the writer panics, no file changes after the directory is
-/// unlocked.
+/// Dropping it stops and joins the thread. So even if the writer panics, no file changes after the directory
+/// is unlocked.
 struct Housekeeping {
     pool: Arc<SegmentPool>,
     thread: Option<JoinHandle<()>>,
@@ -138,7 +140,8 @@ struct FailureGuard(Arc<Shared>);
 
 impl FailureGuard {
     fn fail_all(&self, kind: io::ErrorKind, reason: &str) {
-        // Set the failure first. A group that is opened later sees it, and the loop covers those that are open already.
+        // Set the failure first. A group that is opened later sees it, and the loop covers those that are
+        // open already.
         let failure = self.0.failure.get_or_init(|| Failure::new(kind, format!("{}: {reason}", self.0.name)));
         for group in lock(&self.0.groups).values() {
             if let Some(progress) = &*lock(&group.handle) {

@@ -1,18 +1,19 @@
 //! Decides whether the bytes after the last valid frame are unused space, a torn write, or corruption.
 //!
-//! The writer starts a write only after the previous fsync has returned, and acknowledges it only after its own. So a
-//! crash can tear only the last write, and dropping that write loses nothing that was acknowledged. Any other invalid
-//! frame is corruption, and must not be dropped. Two checks detect it:
+//! The writer starts a write only after the previous fsync has returned, and acknowledges it only after its
+//! own. So a crash can tear only the last write, and dropping that write loses nothing that was acknowledged.
+//! Any other invalid frame is corruption, and must not be dropped. Two checks detect it:
 //!
-//! 1. Each frame header records `synced`, the last frame that was durable when it was written. The frames of a torn
-//!    write name the write before it, which replay has reached. A header with a higher `synced` proves that replay
-//!    stopped at a durable frame.
-//! 2. In a zero-filled segment, the unwritten parts of a torn frame read as zeros. If the invalid frame has an intact header, and
-//!    none of its sectors starts or ends with a zero, all of it was written, so it was corrupted afterwards.
+//! 1. Each frame header records `synced`, the last frame that was durable when it was written. The frames of
+//!    a torn write name the write before it, which replay has reached. A header with a higher `synced` proves
+//!    that replay stopped at a durable frame.
+//! 2. In a zero-filled segment, the unwritten parts of a torn frame read as zeros. If the invalid frame has
+//!    an intact header, and none of its sectors starts or ends with a zero, all of it was written, so it was
+//!    corrupted afterwards.
 //!
-//! Corruption of the last write that passes both checks is indistinguishable from a torn write. Marks narrow that
-//! window: an idle or closed log appends a frame that puts the last write under check 1. `FORMAT.md` lists the
-//! remaining cases.
+//! Corruption of the last write that passes both checks is indistinguishable from a torn write. Marks narrow
+//! that window: an idle or closed log appends a frame that puts the last write under check 1. `FORMAT.md`
+//! lists the remaining cases.
 
 use std::io;
 use std::ops::Range;
@@ -26,7 +27,8 @@ use crate::frame::{ALIGN, FRAME_HEADER_BYTES, FrameHeader, SegmentId};
 use crate::scan::{BLOCK_BYTES, open_file};
 use crate::segment::{BlockReader, Segment};
 
-/// The unit of the crash model of [`Disk`]: a crash keeps all, none or one contiguous piece of each written sector.
+/// The unit of the crash model of [`Disk`]: a crash keeps all, none or one contiguous piece of each written
+/// sector.
 const SECTOR_BYTES: u64 = 512;
 
 /// What follows the last valid frame.
@@ -40,7 +42,8 @@ pub(crate) struct Tail {
     pub(crate) summed_bytes: u64,
 }
 
-/// Examines `active` from offset `end`, and all `spares`. `last` is the sequence number of the last valid frame.
+/// Examines `active` from offset `end`, and all `spares`. `last` is the sequence number of the last valid
+/// frame.
 ///
 /// The spares are included because the frames of a later segment may survive the loss of its first frame.
 ///
@@ -114,8 +117,8 @@ impl Tail {
     }
 }
 
-/// Whether part of the frame at `offset` may be unwritten. The segment was zero-filled, and a crash keeps at most one
-/// contiguous piece of a sector. So a sector that was not fully written starts or ends with a zero.
+/// Whether part of the frame at `offset` may be unwritten. The segment was zero-filled, and a crash keeps at
+/// most one contiguous piece of a sector. So a sector that was not fully written starts or ends with a zero.
 fn may_be_torn(reader: &mut BlockReader<'_>, offset: u64, id: SegmentId) -> io::Result<bool> {
     let Some(header) = reader.header(offset, id)? else { return Ok(true) };
     let end = offset + FRAME_HEADER_BYTES as u64 + u64::from(header.body_bytes);

@@ -21,7 +21,8 @@ const VERSION: u32 = 1;
 /// The magic, the version and five numbers.
 const HEADER_BYTES: usize = 8 + 4 + 5 * 8;
 
-/// Keeps the records of [`Witness`]es in a directory, with one I/O thread for all of them. Clones share the thread.
+/// Keeps the records of [`Witness`]es in a directory, with one I/O thread for all of them. Clones share the
+/// thread.
 ///
 /// Keep the directory with the log of the same node or host, which checks the owner and holds the lock.
 #[derive(Clone)]
@@ -48,8 +49,9 @@ impl WitnessFiles {
         Ok(Self { worker: Arc::new(worker), _watcher: Arc::new(watcher) })
     }
 
-    /// Resolves within about a second of the loss of a record that was loaded or saved, or when all clones and witnesses are dropped.
-    /// A witness cannot restart without its record, so stop its node then. All later calls fail.
+    /// Resolves within about a second of the loss of a record that was loaded or saved, or when all clones
+    /// and witnesses are dropped. A witness cannot restart without its record, so stop its node then. All
+    /// later calls fail.
     pub fn failed(&self) -> BoxFuture<'static, io::Error> {
         Box::pin(self.worker.handle().failed())
     }

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Ranges of at least this size are written without a copy. For smaller ones, a copy is cheaper than another iovec.
+/// Ranges of at least this size are written without a copy. For smaller ones, a copy is cheaper than another
+/// iovec.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 /// The capacity retained between writes.
 const KEPT_BYTES_MAX: usize = 1 << 20;

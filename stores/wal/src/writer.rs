@@ -1,5 +1,5 @@
-//! Group commit: stages pending requests, writes them with one write and one fsync, then updates the index and
-//! completes them.
+//! Group commit: stages pending requests, writes them with one write and one fsync, then updates the index
+//! and completes them.
 
 pub(crate) mod relocate;
 
@@ -36,7 +36,8 @@ const MARK_BYTES_MAX: u64 = PAGE_BYTES + 2 * FRAME_HEADER_BYTES as u64;
 /// Above this average size, a write's data costs more than the metadata of an unwritten segment.
 const LARGE_WRITE_BYTES: u64 = 128 << 10;
 
-/// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin more.
+/// Buffers keep the capacity for this many calls. A burst, such as an election in every group, does not pin
+/// more.
 const RETAINED_CALLS_MAX: usize = 1024;
 
 /// Why a request failed.
@@ -55,8 +56,8 @@ impl From<io::Error> for WriteError {
 
 /// Appends to the log. Owned by one thread.
 ///
-/// Invariant: all earlier segments and `active` up to `end` are fsynced, and `synced` is the sequence number of the
-/// last frame in that range. Staged frames will be written contiguously at `end`.
+/// Invariant: all earlier segments and `active` up to `end` are fsynced, and `synced` is the sequence number
+/// of the last frame in that range. Staged frames will be written contiguously at `end`.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     pool: Arc<SegmentPool>,
@@ -72,7 +73,8 @@ pub(crate) struct Writer {
     synced: u64,
     /// The kind of the last staged or written frame.
     last_kind: Kind,
-    /// Set from the start of a write until its fsync succeeds. While it is set, the bytes after `end` are unknown.
+    /// Set from the start of a write until its fsync succeeds. While it is set, the bytes after `end` are
+    /// unknown.
     is_in_doubt: bool,
     staged: Staged,
     live_bytes: LiveBytes,
@@ -141,8 +143,8 @@ impl Writer {
             end: end.offset,
             written: Written::default(),
             unsealed: None,
-            // Leftover frames of torn writes have lower sequence numbers, so replay never accepts one after a new
-            // frame.
+            // Leftover frames of torn writes have lower sequence numbers, so replay never accepts one after a
+            // new frame.
             next_sequence: end.next,
             synced: end.last,
             // Force a new mark after a torn write, so that the next recovery does not report it again.
@@ -168,8 +170,8 @@ impl Writer {
         !self.is_in_doubt
     }
 
-    /// Appends a mark, whose `synced` field proves that all earlier writes are durable. The mark starts a new page, so
-    /// that losing the page of the last write does not also lose the proof.
+    /// Appends a mark, whose `synced` field proves that all earlier writes are durable. The mark starts a new
+    /// page, so that losing the page of the last write does not also lose the proof.
     ///
     /// Never allocates a segment, because other writes reserve [`MARK_BYTES_MAX`].
     pub(crate) fn mark(&mut self, kind: Kind) -> io::Result<()> {
@@ -185,7 +187,8 @@ impl Writer {
             fill_bytes += PAGE_BYTES;
         }
         if self.file.len_bytes()? < self.end + fill_bytes + FRAME_HEADER_BYTES as u64 {
-            // Torn writes and the marks after them have used up the reserve. Skipping this mark loses no data.
+            // Torn writes and the marks after them have used up the reserve. Skipping this mark loses no
+            // data.
             self.last_kind = kind;
             return Ok(());
         }
@@ -200,8 +203,8 @@ impl Writer {
         self.flush()
     }
 
-    /// Executes `requests` in order, and completes each once it is durable. After an error, the caller must submit no
-    /// more.
+    /// Executes `requests` in order, and completes each once it is durable. After an error, the caller must
+    /// submit no more.
     pub(crate) fn execute(&mut self, requests: &mut Vec<Request>) -> io::Result<()> {
         for Request { group, progress, call, what } in requests.drain(..) {
             if progress.has_failed() {
@@ -344,8 +347,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Flushes if the entries of `group` have staged changes, because the index reflects only durable frames. Staged
-    /// frames of other groups do not force a flush.
+    /// Flushes if the entries of `group` have staged changes, because the index reflects only durable frames.
+    /// Staged frames of other groups do not force a flush.
     fn flush_group(&mut self, group: &Group) -> io::Result<()> {
         if self.staged.last.contains_key(&group.id) { self.flush() } else { Ok(()) }
     }
@@ -400,8 +403,8 @@ impl Writer {
         offset
     }
 
-    /// Makes space for a frame of `bytes`: flushes if the group commit is full, and starts a new segment if the active
-    /// one is.
+    /// Makes space for a frame of `bytes`: flushes if the group commit is full, and starts a new segment if
+    /// the active one is.
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
         if 0 < self.staged.buffer.bytes() && self.group_bytes_max < self.staged.buffer.bytes() + bytes {
             self.flush()?;
@@ -410,13 +413,14 @@ impl Writer {
             return Ok(());
         }
         self.flush()?;
-        // The frame goes into the new segment even if it does not fit. It then extends the file, and no other data
-        // follows it there.
+        // The frame goes into the new segment even if it does not fit. It then extends the file, and no other
+        // data follows it there.
         self.begin_segment()
     }
 
-    /// Switches to the next segment and stages its `Begin` frame. That frame repeats the metadata of every group, so
-    /// older segments can be removed without being read. Nothing may be staged, so that a write never spans segments.
+    /// Switches to the next segment and stages its `Begin` frame. That frame repeats the metadata of every
+    /// group, so older segments can be removed without being read. Nothing may be staged, so that a write
+    /// never spans segments.
     fn begin_segment(&mut self) -> io::Result<()> {
         let Written { writes, bytes } = std::mem::take(&mut self.written);
         let fill = if LARGE_WRITE_BYTES * writes < bytes { Fill::Reserve } else { Fill::Write };
@@ -445,12 +449,14 @@ impl Writer {
         self.check_segments(Some(&*file))
     }
 
-    /// Fails unless a restart would find every segment. A write to a deleted file succeeds, and so does its fsync.
+    /// Fails unless a restart would find every segment. A write to a deleted file succeeds, and so does its
+    /// fsync.
     pub(crate) fn check_files(&self) -> io::Result<()> {
         if self.shared.files.disk().may_have_changed() { self.check_segments(None) } else { Ok(()) }
     }
 
-    /// A copy may take the place of an older segment, unless it is that of `sealed`, which has just been written to.
+    /// A copy may take the place of an older segment, unless it is that of `sealed`, which has just been
+    /// written to.
     fn check_segments(&self, mut sealed: Option<&dyn DiskFile>) -> io::Result<()> {
         let disk = self.shared.files.disk();
         let segments = lock(&self.shared.segments).clone();
@@ -470,14 +476,15 @@ impl Writer {
     /// The metadata of every group that has stored data.
     fn meta(&self) -> Vec<(u64, GroupMeta)> {
         let mut groups = lock(&self.shared.groups);
-        // Forget empty groups that only the map refers to. The lock prevents a concurrent open from getting them.
+        // Forget empty groups that only the map refers to. The lock prevents a concurrent open from getting
+        // them.
         groups.retain(|_, group| 1 < Arc::strong_count(group) || !lock(&group.state).is_empty());
         let meta = groups.values().map(|group| (group.id, lock(&group.state).meta().clone()));
         meta.filter(|(_, meta)| *meta != GroupMeta::default()).collect()
     }
 
-    /// Writes and fsyncs the staged frames. Only then does it update the index and complete the staged calls, so
-    /// neither readers nor callers see data that is not durable.
+    /// Writes and fsyncs the staged frames. Only then does it update the index and complete the staged calls,
+    /// so neither readers nor callers see data that is not durable.
     fn flush(&mut self) -> io::Result<()> {
         if 0 < self.staged.buffer.bytes() {
             let with_context = |error: io::Error| {

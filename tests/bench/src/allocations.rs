@@ -89,7 +89,8 @@ static COUNTED: [Shard; SHARDS] =
 static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    // Const-initialised and without a destructor, so access never allocates, even during thread start or exit.
+    // Const-initialised and without a destructor, so access never allocates, even during thread start or
+    // exit.
     static SHARD: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
@@ -127,9 +128,9 @@ fn thread_shard() -> &'static Shard {
     &COUNTED[shard]
 }
 
-// SAFETY: every method forwards its arguments to the same method of `System` and returns its result. The caller's
-// guarantees are those that `System` requires, and `System` upholds the `GlobalAlloc` contract. The counting touches
-// only atomics and a thread-local without a destructor, so it neither allocates nor panics.
+// SAFETY: every method forwards its arguments to the same method of `System` and returns its result. The
+// caller's guarantees are those that `System` requires, and `System` upholds the `GlobalAlloc` contract. The
+// counting touches only atomics and a thread-local without a destructor, so it neither allocates nor panics.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -177,7 +178,8 @@ mod tests {
         let other = thread.join().unwrap();
         let counted = counting.stop();
         assert_eq!((uncounted.len(), grown.len(), other), (1 << 20, 100, 300 << 20));
-        // Concurrent tests are counted too, but allocate less. The 300 MiB are never touched, so they are not resident.
+        // Concurrent tests are counted too, but allocate less. The 300 MiB are never touched, so they are not
+        // resident.
         assert!(7 < counted.count, "{counted:?}");
         assert!(300 << 20 <= counted.bytes && counted.bytes < 500 << 20, "{counted:?}");
         // The thread's buffer has been freed.

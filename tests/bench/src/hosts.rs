@@ -17,7 +17,8 @@ const ELECTION_TIMEOUT_MS: u64 = 500;
 const WAIT_MAX: Duration = Duration::from_mins(1);
 const VALUE_BYTES: usize = 256;
 
-/// Three hosts with a `HostLog` each, stateless state machines and no snapshots. They run until their Tokio runtime is dropped.
+/// Three hosts with a `HostLog` each, stateless state machines and no snapshots. They run until their Tokio
+/// runtime is dropped.
 struct Hosts {
     hosts: Vec<Host<Kv>>,
 }

@@ -1,8 +1,9 @@
 //! Code shared by the benchmarks and the comparisons with other libraries.
 //!
-//! A benchmark compares *contenders* that do the same work. Each *case*, such as a client count and payload size, is
-//! measured in *rounds*. Every round runs each contender once, in alternating order, so that background noise affects
-//! all of them equally. Results are medians over the rounds, and a ratio is the median of the per-round ratios.
+//! A benchmark compares *contenders* that do the same work. Each *case*, such as a client count and payload
+//! size, is measured in *rounds*. Every round runs each contender once, in alternating order, so that
+//! background noise affects all of them equally. Results are medians over the rounds, and a ratio is the
+//! median of the per-round ratios.
 //!
 //! ```no_run
 //! use openconsensus_bench::{Failure, Options, Report, Sample, Stopwatch, parameters};
@@ -46,7 +47,8 @@ mod sample;
 mod table;
 mod written;
 
-// Only `failover` uses it. `cargo test` does not build that program, and would report the dependency as unused.
+// Only `failover` uses it. `cargo test` does not build that program, and would report the dependency as
+// unused.
 use kv as _;
 
 pub use allocations::{Allocations, Counting, CountingAllocator};

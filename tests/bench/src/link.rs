@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-/// The properties of a link. Unlike the harness's `Proxy`, it uses threads, because the timers of tokio round up
-/// to whole milliseconds.
+/// The properties of a link. Unlike the harness's `Proxy`, it uses threads, because the timers of tokio round
+/// up to whole milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Link {
     /// The delay in each direction.

@@ -64,8 +64,8 @@ impl Disk {
         })
     }
 
-    /// Parses lines of `device mount_point type options 0 0`. The longest mount point that contains `directory` wins,
-    /// and among equal ones the last.
+    /// Parses lines of `device mount_point type options 0 0`. The longest mount point that contains
+    /// `directory` wins, and among equal ones the last.
     fn in_mounts(mounts: &str, directory: &Path) -> Option<Self> {
         let lines = mounts.lines().filter_map(|line| {
             let mut words = line.split(' ');

@@ -16,8 +16,8 @@ pub fn processor_time() -> Duration {
     Duration::ZERO
 }
 
-/// The CPU time of another process, including its exited threads but not its children. The resolution is 10 ms. Linux
-/// only.
+/// The CPU time of another process, including its exited threads but not its children. The resolution is 10
+/// ms. Linux only.
 ///
 /// # Errors
 ///

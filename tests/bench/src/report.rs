@@ -188,8 +188,8 @@ impl Report {
         Ok(self)
     }
 
-    /// Measures the contenders in interleaved rounds, and prints the result. Ratios compare the first contender with
-    /// each of the others.
+    /// Measures the contenders in interleaved rounds, and prints the result. Ratios compare the first
+    /// contender with each of the others.
     ///
     /// # Errors
     ///
@@ -305,7 +305,8 @@ impl Measured {
     }
 }
 
-/// The commit of the checkout that holds `directory`. Files that a benchmark run writes do not count as changes.
+/// The commit of the checkout that holds `directory`. Files that a benchmark run writes do not count as
+/// changes.
 fn commit(directory: &Path) -> String {
     const OUTPUTS: [&str; 4] = [
         ":!/tests/bench/results",

@@ -45,7 +45,8 @@ impl Spread {
 
     /// Summarises the per-round ratios of `ours` to `theirs`.
     ///
-    /// The median of ratios is more robust than the ratio of medians, because noise within a round affects both sides.
+    /// The median of ratios is more robust than the ratio of medians, because noise within a round affects
+    /// both sides.
     pub fn of_ratios(ours: &[f64], theirs: &[f64]) -> Option<Self> {
         let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
         Self::of(&ratios)

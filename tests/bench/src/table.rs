@@ -7,8 +7,8 @@ use comfy_table::{CellAlignment, Table, presets};
 use crate::report::{Case, Measured};
 use crate::rounds::Spread;
 
-/// Renders one row per case and contender: the parameters, each metric as `median (min to max)`, and the ratio of the
-/// first contender to this one in the first metric.
+/// Renders one row per case and contender: the parameters, each metric as `median (min to max)`, and the
+/// ratio of the first contender to this one in the first metric.
 pub(crate) fn of_cases<C: Borrow<Case>>(cases: impl IntoIterator<Item = C>) -> String {
     let cases: Vec<C> = cases.into_iter().collect();
     let cases: Vec<&Case> = cases.iter().map(Borrow::borrow).collect();

@@ -1,6 +1,7 @@
 //! The programs that the manual of `0fd09305` shows. They are type-checked and never run.
 //!
-//! The files under `0fd09305` are copies from that release. If one stops compiling, fix the library, and do not edit the copy.
+//! The files under `0fd09305` are copies from that release. If one stops compiling, fix the library, and do
+//! not edit the copy.
 
 #![allow(warnings, clippy::all, clippy::use_self, clippy::pedantic, reason = "frozen copies")]
 
@@ -51,7 +52,8 @@ pub use sqlite::{App, Codec, Put, http, log, state};
 mod tutorial_tests {
     include!("0fd09305/sqlite/tests/main.rs");
 
-    // The other tests import these from the root of the crate, where the listing's private items are not visible.
+    // The other tests import these from the root of the crate, where the listing's private items are not
+    // visible.
     pub(crate) mod shared {
         use super::*;
 

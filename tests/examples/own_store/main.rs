@@ -1,5 +1,6 @@
-//! Shows how an application tests its own state machine and store: three nodes in virtual time, under every kind of
-//! fault. Run `cargo test -p openconsensus-tests --example own_store`. A failure prints the command that reproduces it.
+//! Shows how an application tests its own state machine and store: three nodes in virtual time, under every
+//! kind of fault. Run `cargo test -p openconsensus-tests --example own_store`. A failure prints the command
+//! that reproduces it.
 
 mod bank;
 
@@ -45,8 +46,8 @@ impl SimApplication for Disks {
     fn address(&self, _id: u64) {}
 }
 
-/// Makes payments during crashes, partitions and disk failures. Afterwards all nodes must agree, and the total balance
-/// must be unchanged.
+/// Makes payments during crashes, partitions and disk failures. Afterwards all nodes must agree, and the
+/// total balance must be unchanged.
 async fn check_total_balance(sim: &Sim) {
     let cluster = SimCluster::of_voters(sim, 3, SimOptions::default(), Disks::default()).await;
     let payments = async {

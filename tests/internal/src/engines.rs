@@ -1,9 +1,9 @@
-//! The engine harness: sans-I/O engines with model disks, state machines and a network, stepped by a test in virtual
-//! time.
+//! The engine harness: sans-I/O engines with model disks, state machines and a network, stepped by a test in
+//! virtual time.
 //!
-//! Nothing is async or random. The test decides which timer fires, which message is lost or duplicated, which disk is
-//! slow and which node crashes. After every step the [`Oracle`] checks Raft's safety properties across all nodes, so
-//! tests need not assert them.
+//! Nothing is async or random. The test decides which timer fires, which message is lost or duplicated, which
+//! disk is slow and which node crashes. After every step the [`Oracle`] checks Raft's safety properties
+//! across all nodes, so tests need not assert them.
 //!
 //! [`simulation`](crate::simulation) drives the same nodes and oracle with random faults from a seed.
 //! [`sim_runtime`](openconsensus_tests::sim_runtime) runs whole nodes, including the driver.
@@ -80,8 +80,8 @@ pub fn nodes(ids: impl IntoIterator<Item = u64>) -> BTreeMap<u64, ()> {
     ids.into_iter().map(|id| (id, ())).collect()
 }
 
-/// A log whose entries have these terms, as in the figures of the Raft paper. The first entry is the membership with
-/// the voters `1..=voters`. The others are commands that are unique to their term and index.
+/// A log whose entries have these terms, as in the figures of the Raft paper. The first entry is the
+/// membership with the voters `1..=voters`. The others are commands that are unique to their term and index.
 pub fn log_of(voters: u64, terms: &[Term]) -> Vec<Entry<Test>> {
     let entry = |(offset, term): (usize, &Term)| {
         let log_id = LogId::new(*term, offset as u64 + 1);
@@ -94,8 +94,8 @@ pub fn log_of(voters: u64, terms: &[Term]) -> Vec<Entry<Test>> {
     terms.iter().enumerate().map(entry).collect()
 }
 
-/// The initial state of a group with the voters `1..=voters` and leader 1, split off by the first entry of another
-/// group.
+/// The initial state of a group with the voters `1..=voters` and leader 1, split off by the first entry of
+/// another group.
 pub fn split_off(voters: u64) -> Image {
     split_off_from(&Membership::of_voters(nodes(1..=voters)))
 }

@@ -1,5 +1,5 @@
-//! Runs the examples of `openconsensus::guide` as doc tests. They are here because they use stores and networks that
-//! the core does not depend on.
+//! Runs the examples of `openconsensus::guide` as doc tests. They are here because they use stores and
+//! networks that the core does not depend on.
 
 macro_rules! chapters {
     ($($chapter:ident)*) => {$(

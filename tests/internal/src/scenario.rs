@@ -28,7 +28,8 @@ use script::Script;
 /// The environment variable that makes [`check`] rewrite the expected output.
 pub const REWRITE: &str = "REWRITE";
 
-/// Why a script cannot be run: a syntax error, an invalid command, or a violation of Raft's safety properties.
+/// Why a script cannot be run: a syntax error, an invalid command, or a violation of Raft's safety
+/// properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptError {
     /// The file name.
@@ -71,7 +72,8 @@ impl Scenario {
         Ok(Self { script: Script::parse(file, text)? })
     }
 
-    /// Runs the script, and returns its text with the actual output of each command. The result is deterministic.
+    /// Runs the script, and returns its text with the actual output of each command. The result is
+    /// deterministic.
     ///
     /// # Errors
     ///
@@ -103,13 +105,13 @@ impl Scenario {
     }
 }
 
-/// Runs the script at `path` and compares its output with the expected output in the file. If the environment variable
-/// [`REWRITE`] is `1`, updates the expected output instead, and keeps comments and commands.
+/// Runs the script at `path` and compares its output with the expected output in the file. If the environment
+/// variable [`REWRITE`] is `1`, updates the expected output instead, and keeps comments and commands.
 ///
 /// # Errors
 ///
-/// A readable message if the file cannot be read or written, the script fails, it expects no output, or its output
-/// differs. A script that fails is never rewritten.
+/// A readable message if the file cannot be read or written, the script fails, it expects no output, or its
+/// output differs. A script that fails is never rewritten.
 pub fn check(path: &Path) -> Result<(), String> {
     let name = path.display().to_string();
     let text = std::fs::read_to_string(path).map_err(|error| format!("{name} cannot be read: {error}"))?;
@@ -121,7 +123,8 @@ pub fn check(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the script with its actual output. Unless `is_rewriting`, it is an error if that differs from `text`.
+/// Returns the script with its actual output. Unless `is_rewriting`, it is an error if that differs from
+/// `text`.
 fn compare(name: &str, text: &str, is_rewriting: bool) -> Result<String, String> {
     let scenario = Scenario::parse(name, text).map_err(|error| error.to_string())?;
     let actual = scenario.play().map_err(|error| error.to_string())?;

@@ -1,15 +1,16 @@
 //! The engine simulator: seeded, random fault injection into sans-I/O engines.
 //!
-//! The seed decides network, disk and clock faults, crashes, membership changes, snapshots, leadership transfers and
-//! client requests. It uses the nodes and the safety oracle of [`engines`](crate::engines), where a test scripts each
-//! step instead. No driver runs here; [`sim_runtime`](openconsensus_tests::sim_runtime) simulates whole nodes.
+//! The seed decides network, disk and clock faults, crashes, membership changes, snapshots, leadership
+//! transfers and client requests. It uses the nodes and the safety oracle of [`engines`](crate::engines),
+//! where a test scripts each step instead. No driver runs here;
+//! [`sim_runtime`](openconsensus_tests::sim_runtime) simulates whole nodes.
 //!
-//! The seed also draws the run's features, each independently: witnesses, zones, priorities, leases, quiescence and more. `features.rs`
-//! lists them, and the few pairs that cannot meet.
+//! The seed also draws the run's features, each independently: witnesses, zones, priorities, leases,
+//! quiescence and more. `features.rs` lists them, and the few pairs that cannot meet.
 //!
-//! A run has a *fault phase*, and then a *calm phase* in which every fault is healed. The *planner* turns the seed into
-//! [`Event`]s, and the *world* applies them. The events of the fault phase are recorded, so that [`replay`] can repeat
-//! them and `minimise` can drop those that a violation does not need.
+//! A run has a *fault phase*, and then a *calm phase* in which every fault is healed. The *planner* turns the
+//! seed into [`Event`]s, and the *world* applies them. The events of the fault phase are recorded, so that
+//! [`replay`] can repeat them and `minimise` can drop those that a violation does not need.
 //!
 //! | oracle | checks | when |
 //! | --- | --- | --- |
@@ -21,8 +22,8 @@
 //! | `priority.rs` | leadership settles on the preferred voter, and avoids a faulty one | calm phase |
 //! | `promise.rs`, `calls.rs`, `limits.rs` | faults that never heal do not stop a healthy quorum, leave a call without a response, or exhaust a disk or memory | after the calm phase |
 //!
-//! A run that misses a deadline continues. If it recovers, it has no violation but a [delay](Run::delay), which counts
-//! against a budget, which `openconsensus_tests::verdict` sets.
+//! A run that misses a deadline continues. If it recovers, it has no violation but a [delay](Run::delay),
+//! which counts against a budget, which `openconsensus_tests::verdict` sets.
 //!
 //! To run many seeds: `cargo run --release -p openconsensus-internal-tests --bin simulate -- --seeds 1000`.
 

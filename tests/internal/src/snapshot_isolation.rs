@@ -1,8 +1,9 @@
 //! A snapshot isolation checker for transaction histories.
 //!
-//! Under snapshot isolation a transaction reads from one snapshot, which has everything that was acknowledged before the
-//! transaction began, and commits only if no other transaction has written its keys since that snapshot. This is also
-//! called *strong* snapshot isolation. Write skew is allowed: two transactions may each read what the other writes.
+//! Under snapshot isolation a transaction reads from one snapshot, which has everything that was acknowledged
+//! before the transaction began, and commits only if no other transaction has written its keys since that
+//! snapshot. This is also called *strong* snapshot isolation. Write skew is allowed: two transactions may
+//! each read what the other writes.
 //!
 //! Clients append to lists and read them, because a list reveals the order of its writes. They record this in
 //! [`Transactions`], and `check` reports each anomaly with the appends and reads that prove it.
@@ -38,9 +39,9 @@
 //! | aborted read | saw an element of a transaction that was not committed |
 //! | unknown, repeated or early element, contradicting lists | saw a list that no order of appends produces |
 //!
-//! A transaction with an unknown outcome counts as committed if one of its elements was read, and is otherwise ignored.
-//! End with a transaction that reads all keys after all others have finished: the verdict is then exact. Without it,
-//! unread elements can hide a violation. There are no false positives.
+//! A transaction with an unknown outcome counts as committed if one of its elements was read, and is
+//! otherwise ignored. End with a transaction that reads all keys after all others have finished: the verdict
+//! is then exact. Without it, unread elements can hide a violation. There are no false positives.
 //!
 //! The method is Elle's (Kingsbury and Alvaro), with the theorem of Cerone and Gotsman in "Analysing Snapshot
 //! Isolation". `graph.rs` has the details.

@@ -14,8 +14,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a loopback address with a free TCP port, and never the same one twice.
 ///
-/// Use it instead of port 0 for a node that restarts at its address. While that node is stopped, the operating system
-/// would give its port to any other listener or outgoing connection.
+/// Use it instead of port 0 for a node that restarts at its address. While that node is stopped, the
+/// operating system would give its port to any other listener or outgoing connection.
 ///
 /// # Panics
 ///
@@ -25,11 +25,12 @@ pub fn unused_address() -> String {
     SocketAddrV4::new(Ipv4Addr::LOCALHOST, port).to_string()
 }
 
-/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens. A new node gets an [`unused_address`].
-/// A restarting node gets `place`, which is its previous address.
+/// Returns the address at which [`NetworkFactory::start`](super::NetworkFactory::start) listens. A new node
+/// gets an [`unused_address`]. A restarting node gets `place`, which is its previous address.
 ///
-/// A child process that another test spawns holds a copy of the previous listener until it executes its program. So if
-/// `place` is an IPv4 address, this function blocks the thread until the port is free. After five seconds, it returns anyway.
+/// A child process that another test spawns holds a copy of the previous listener until it executes its
+/// program. So if `place` is an IPv4 address, this function blocks the thread until the port is free. After
+/// five seconds, it returns anyway.
 ///
 /// # Panics
 ///

@@ -1,7 +1,8 @@
-//! The suites for commands and responses that lack `PartialEq`. They compare the encodings of the codec `K` instead.
+//! The suites for commands and responses that lack `PartialEq`. They compare the encodings of the codec `K`
+//! instead.
 //!
-//! Equal values must have equal encodings, which those with a `HashMap` lack. The suites cannot notice the loss of a field that
-//! the codec omits, so [`check_codec`](super::check_codec) has no such form.
+//! Equal values must have equal encodings, which those with a `HashMap` lack. The suites cannot notice the
+//! loss of a field that the codec omits, so [`check_codec`](super::check_codec) has no such form.
 //!
 //! ```
 //! # use openconsensus_memstore::kv::Kv as App;
@@ -26,7 +27,8 @@ pub async fn check_log_storage<C: TypeConfig, K: EntryCodec<C>>(
     Equality::of_encodings::<C, K>().during_polls(super::log_storage::run(factory, "")).await
 }
 
-/// As [`check_state_machine`](super::check_state_machine). The codec needs [`encode_response`](EntryCodec::encode_response).
+/// As [`check_state_machine`](super::check_state_machine). The codec needs
+/// [`encode_response`](EntryCodec::encode_response).
 pub async fn check_state_machine<C: TypeConfig, K: EntryCodec<C>>(
     factory: &impl StateMachineFactory<C>,
 ) -> Report {
@@ -38,7 +40,8 @@ pub async fn check_network<C: TypeConfig, K: EntryCodec<C>>(factory: &impl Netwo
     Equality::of_encodings::<C, K>().during_polls(super::network::run(factory)).await
 }
 
-/// As [`check_cluster`](super::check_cluster). The codec needs [`encode_response`](EntryCodec::encode_response).
+/// As [`check_cluster`](super::check_cluster). The codec needs
+/// [`encode_response`](EntryCodec::encode_response).
 pub async fn check_cluster<C: TypeConfig, K: EntryCodec<C>>(
     logs: &impl LogStorageFactory<C>,
     machines: &impl StateMachineFactory<C>,
@@ -47,7 +50,8 @@ pub async fn check_cluster<C: TypeConfig, K: EntryCodec<C>>(
     Equality::of_encodings::<C, K>().during_polls(super::cluster::run(logs, machines, network)).await
 }
 
-/// As [`check_groups`](super::check_groups). The codec needs [`encode_response`](EntryCodec::encode_response).
+/// As [`check_groups`](super::check_groups). The codec needs
+/// [`encode_response`](EntryCodec::encode_response).
 pub async fn check_groups<C: TypeConfig, K: EntryCodec<C>>(factory: &impl GroupsFactory<C>) -> Report {
     Equality::of_encodings::<C, K>().during_polls(super::groups::run(factory)).await
 }

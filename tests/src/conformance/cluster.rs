@@ -27,18 +27,21 @@ use nodes::Cluster;
 /// catch-up. Throughout:
 ///
 /// * Each acknowledged write is applied exactly once, and later reads see it.
-/// * All nodes apply the same entries, with the responses and contents of a state machine that never restarts.
+/// * All nodes apply the same entries, with the responses and contents of a state machine that never
+///   restarts.
 /// * Each part returns the entries and metadata that it was given. A failure names the part and the field.
 ///
-/// If both stores are [`OnDisk`](super::OnDisk), each node has one directory for the two, which loses power when the
-/// node stops. They can then [share a database](Disk::shared).
+/// If both stores are [`OnDisk`](super::OnDisk), each node has one directory for the two, which loses power
+/// when the node stops. They can then [share a database](Disk::shared).
 ///
-/// The checks share the cluster, so those after a failed or excluded one are skipped, and those before a selected one run too.
-/// The commands come from `machines`, and the node ids from `network`. Nodes stop between store calls, so only the store suites test a crash
-/// during one. The bootstrap needs responses without an address, which [`check_network`](super::check_network) allows a network to drop.
+/// The checks share the cluster, so those after a failed or excluded one are skipped, and those before a
+/// selected one run too. The commands come from `machines`, and the node ids from `network`. Nodes stop
+/// between store calls, so only the store suites test a crash during one. The bootstrap needs responses
+/// without an address, which [`check_network`](super::check_network) allows a network to drop.
 ///
-/// Call it inside the network's runtime, and pause that runtime's clock only if no part uses threads or sockets. Each wait is bounded
-/// by [`NetworkLimits::patience`](super::NetworkLimits::patience), and the election timeout is a fortieth of that.
+/// Call it inside the network's runtime, and pause that runtime's clock only if no part uses threads or
+/// sockets. Each wait is bounded by [`NetworkLimits::patience`](super::NetworkLimits::patience), and the
+/// election timeout is a fortieth of that.
 pub async fn check_cluster<C, L, M, N>(logs: &L, machines: &M, network: &N) -> Report
 where
     C: TypeConfig<Command: PartialEq, Response: PartialEq>,

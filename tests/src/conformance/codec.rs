@@ -21,8 +21,8 @@ const APPENDS: &str = "An encoder appends to `out`, and the decoder returns an e
 
 /// Checks the codec `K` against its contract. See [`Report::assert_passed`].
 ///
-/// Pass one of each variant of the application's `responses`. Without any, their check is skipped. A decoder that allocates by a
-/// corrupt length may abort the process instead of failing its check.
+/// Pass one of each variant of the application's `responses`. Without any, their check is skipped. A decoder
+/// that allocates by a corrupt length may abort the process instead of failing its check.
 ///
 /// ```
 /// use openconsensus::MessagePackCodec;
@@ -44,7 +44,8 @@ where
     let ids = [Scale::Large, Scale::Small].map(|scale| Values::new(samples, scale).ids).concat();
     let memberships = memberships(samples);
     let mut nodes: Vec<_> = memberships[0].nodes().values().cloned().collect();
-    // A codec that encodes memberships itself needs no `encode_node`. In any other, the check of memberships reports the error.
+    // A codec that encodes memberships itself needs no `encode_node`. In any other, the check of memberships
+    // reports the error.
     nodes.retain(|node| K::encode_node(node, &mut Vec::new()).is_ok());
 
     let commands = Methods::new("command", &commands, K::encode_command, K::decode_command);
@@ -101,7 +102,8 @@ where
     report.finish()
 }
 
-/// Every shape, the empty membership of a new node, and one without voters, in which a network may carry a list of nodes.
+/// Every shape, the empty membership of a new node, and one without voters, in which a network may carry a
+/// list of nodes.
 fn memberships<C: TypeConfig>(samples: &impl Samples<C>) -> Vec<Membership<C>> {
     let mut all = Vec::new();
     for scale in [Scale::Large, Scale::Small] {
@@ -167,7 +169,8 @@ impl<'a, T: PartialEq + Debug> Methods<'a, T> {
         Ok(())
     }
 
-    /// Decodes truncated and altered encodings of the first `count` samples. They may be valid, so any result is allowed.
+    /// Decodes truncated and altered encodings of the first `count` samples. They may be valid, so any result
+    /// is allowed.
     fn corrupt(&self, count: usize) -> Result<(), CheckError> {
         for bytes in self.values.iter().take(count).filter_map(|value| self.encoded(value).ok()) {
             let altered =

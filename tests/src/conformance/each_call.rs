@@ -76,8 +76,8 @@ fn sample<T: Copy>(run: &[T]) -> Vec<T> {
 }
 
 impl Fault {
-    /// The disks for a restart on the same page cache, each with the words for it. `close` drops the store, which may
-    /// mark it as cleanly closed.
+    /// The disks for a restart on the same page cache, each with the words for it. `close` drops the store,
+    /// which may mark it as cleanly closed.
     pub(super) fn restarts(self, disk: &Disk, close: impl FnOnce()) -> Vec<(Disk, &'static str)> {
         let mut restarts = vec![(disk.killed(), "a kill and a restart")];
         close();
@@ -87,7 +87,8 @@ impl Fault {
         restarts
     }
 
-    /// A failed fsync needs a restart even if the store has gone on, because it leaves lost pages in the cache.
+    /// A failed fsync needs a restart even if the store has gone on, because it leaves lost pages in the
+    /// cache.
     pub(super) fn is_fsync(self) -> bool {
         matches!(self.call, Call::SyncFile | Call::SyncDirectory)
     }

@@ -44,7 +44,8 @@ impl Backoff {
     }
 }
 
-/// Runs `call` alone, until it ends or has been polled `polls` times. Returns even if it waits for a call that is paused.
+/// Runs `call` alone, until it ends or has been polled `polls` times. Returns even if it waits for a call
+/// that is paused.
 pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut polls: u32) {
     let mut patience = None;
     let mut is_late = false;
@@ -63,7 +64,8 @@ pub(super) async fn advance(mut call: Pin<&mut impl Future<Output = ()>>, mut po
     .await;
 }
 
-/// Calls a factory on a crash image that no store has opened. Returns `None` if it panics, as it may for a file that opening creates.
+/// Calls a factory on a crash image that no store has opened. Returns `None` if it panics, as it may for a
+/// file that opening creates.
 pub(super) fn before_open<T>(call: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).ok()
 }
@@ -112,7 +114,8 @@ impl Outage {
     }
 }
 
-/// Counts through the disk operations of a call, whose number is unknown, until their failure no longer fails the call.
+/// Counts through the disk operations of a call, whose number is unknown, until their failure no longer fails
+/// the call.
 #[derive(Default)]
 pub(super) struct Sweep {
     next: u64,

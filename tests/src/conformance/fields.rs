@@ -69,8 +69,9 @@ impl Difference {
     }
 }
 
-/// An observed and an expected value. Method resolution prefers the inherent `check`, so a type with [`Fields`] is compared by them,
-/// any other with `PartialEq` as a [`Whole`], and the only one that is left as a [`Command`].
+/// An observed and an expected value. Method resolution prefers the inherent `check`, so a type with
+/// [`Fields`] is compared by them, any other with `PartialEq` as a [`Whole`], and the only one that is left
+/// as a [`Command`].
 struct Pair<'a, T>(&'a T, &'a T);
 
 impl<T: Fields> Pair<'_, T> {
@@ -99,7 +100,8 @@ impl<T: Debug + 'static> Command for Pair<'_, T> {
     }
 }
 
-/// Implements [`Fields`] from lists of `field` or `field: "harm"`. A list that lacks a field does not compile.
+/// Implements [`Fields`] from lists of `field` or `field: "harm"`. A list that lacks a field does not
+/// compile.
 macro_rules! structs {
     ($($type:ty $(where C: $bound:path)? { $($field:ident $(: $harm:expr)?),+ $(,)? })+) => {$(
         impl $(<C: $bound>)? Fields for $type {
@@ -114,7 +116,8 @@ macro_rules! structs {
     )+};
 }
 
-/// As `structs!`, with a harm for each variant. For a non-exhaustive enum, `else` gives the comparison of unlisted variants.
+/// As `structs!`, with a harm for each variant. For a non-exhaustive enum, `else` gives the comparison of
+/// unlisted variants.
 macro_rules! enums {
     ($($type:ty $(where C: $bound:path)? {
         $($variant:ident { $($field:tt),* } $(: $harm:expr)?,)+

@@ -23,23 +23,26 @@ pub trait GroupsFactory<C: TypeConfig>: Samples<C> {
     /// Creates an empty disk.
     fn disk(&self) -> Self::Disk;
 
-    /// Creates or reopens the stores on `disk`. Any previous instance, and its logs and state machines, have been dropped.
+    /// Creates or reopens the stores on `disk`. Any previous instance, and its logs and state machines, have
+    /// been dropped.
     fn open(&self, disk: &Self::Disk) -> impl Future<Output = io::Result<Self::Groups>>;
 
-    /// A canonical dump of one group's state, as in [`StateMachineFactory`](super::StateMachineFactory::contents).
+    /// A canonical dump of one group's state, as in
+    /// [`StateMachineFactory`](super::StateMachineFactory::contents).
     fn contents(
         &self,
         machine: &mut <Self::Groups as Groups<C>>::StateMachine,
     ) -> impl Future<Output = io::Result<Vec<u8>>>;
 
-    /// Six different group ids. Override it if your ids have a structure or a narrower range, and include the extremes. The default ones
-    /// collide if they are narrowed, or if a key's prefix is taken for the id. Node ids come from [`Samples::node_id`].
+    /// Six different group ids. Override it if your ids have a structure or a narrower range, and include the
+    /// extremes. The default ones collide if they are narrowed, or if a key's prefix is taken for the id.
+    /// Node ids come from [`Samples::node_id`].
     fn group_ids(&self) -> [GroupId; 6] {
         [1, 0, 11, (1 << 32) + 1, u64::MAX - 1, u64::MAX]
     }
 
-    /// The [application data](Groups::open_with_data) to create node `id` of `group` with, which the stores must keep. The default is
-    /// empty.
+    /// The [application data](Groups::open_with_data) to create node `id` of `group` with, which the stores
+    /// must keep. The default is empty.
     fn application_data(&self, _group: GroupId, _id: C::NodeId) -> Vec<u8> {
         Vec::new()
     }
@@ -49,23 +52,24 @@ pub trait GroupsFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
-    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
-    /// the report says that a missing fsync can pass.
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not.
+    /// With the default, `false`, the report says that a missing fsync can pass.
     fn loses_unsynced_data(&self) -> bool {
         false
     }
 
-    /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its result is ignored. The
-    /// default, empty, skips that check.
+    /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its
+    /// result is ignored. The default, empty, skips that check.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
         Vec::new()
     }
 }
 
-/// Checks that a [`Groups`] lists, separates and removes its groups, on any executor. See [`Report::assert_passed`].
+/// Checks that a [`Groups`] lists, separates and removes its groups, on any executor. See
+/// [`Report::assert_passed`].
 ///
-/// Also run [`check_log_storage`](super::check_log_storage) and [`check_state_machine`](super::check_state_machine) on the stores of
-/// one group.
+/// Also run [`check_log_storage`](super::check_log_storage) and
+/// [`check_state_machine`](super::check_state_machine) on the stores of one group.
 ///
 /// # Panics
 ///

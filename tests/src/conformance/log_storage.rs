@@ -25,8 +25,8 @@ use crate::disk::Disk;
 
 /// Creates log storages for [`check_log_storage`].
 ///
-/// Most checks need only [`disk`](Self::disk) and [`open`](Self::open). The other methods inject power loss, write
-/// failures and corruption, and every durable store should provide them. For a store on files,
+/// Most checks need only [`disk`](Self::disk) and [`open`](Self::open). The other methods inject power loss,
+/// write failures and corruption, and every durable store should provide them. For a store on files,
 /// [`OnDisk`](super::OnDisk) does.
 pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
     /// The storage of one log: a directory, a simulated disk or shared memory.
@@ -38,45 +38,47 @@ pub trait LogStorageFactory<C: TypeConfig>: Samples<C> {
     /// Creates an empty disk. The suite needs a few hundred.
     fn disk(&self) -> Self::Disk;
 
-    /// Creates or reopens the log on `disk`. Any previous instance and its readers have been dropped. The suite calls
-    /// [`load`](RaftLogStorage::load).
+    /// Creates or reopens the log on `disk`. Any previous instance and its readers have been dropped. The
+    /// suite calls [`load`](RaftLogStorage::load).
     fn open(&self, disk: &Self::Disk) -> impl Future<Output = io::Result<Self::Log>>;
 
-    /// Returns a working copy of `disk` without its unsynced data, as after a power failure. The original stays in use.
-    /// The default, `None`, skips these checks.
+    /// Returns a working copy of `disk` without its unsynced data, as after a power failure. The original
+    /// stays in use. The default, `None`, skips these checks.
     fn crashed(&self, _disk: &Self::Disk) -> Option<Self::Disk> {
         None
     }
 
-    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
-    /// the report says that a missing fsync can pass.
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not.
+    /// With the default, `false`, the report says that a missing fsync can pass.
     fn loses_unsynced_data(&self) -> bool {
         false
     }
 
-    /// Returns crash images of `disk` from as many points as possible since the previous call, such as before and after
-    /// each fsync. The first call starts the recording, and its result is ignored. The default, empty, skips these
-    /// checks.
+    /// Returns crash images of `disk` from as many points as possible since the previous call, such as before
+    /// and after each fsync. The first call starts the recording, and its result is ignored. The default,
+    /// empty, skips these checks.
     ///
-    /// The suite writes to these images, and crashes them again. Include torn writes, and the images of a killed process, whose
-    /// unsynced data is readable and still unsynced.
+    /// The suite writes to these images, and crashes them again. Include torn writes, and the images of a
+    /// killed process, whose unsynced data is readable and still unsynced.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
         Vec::new()
     }
 
-    /// Makes `disk` fail every write and fsync after this many more. The default, `false`, skips these checks.
+    /// Makes `disk` fail every write and fsync after this many more. The default, `false`, skips these
+    /// checks.
     fn fail_after(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
 
-    /// Makes `disk` fail one write or fsync after this many more. As on Linux, a later fsync should succeed without the data of a
-    /// failed one. With the default, `false`, the report lists this as untested.
+    /// Makes `disk` fail one write or fsync after this many more. As on Linux, a later fsync should succeed
+    /// without the data of a failed one. With the default, `false`, the report lists this as untested.
     fn fail_once(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
 
-    /// Returns a copy of `disk` that is corrupted differently for each `number`. The log is closed. The default,
-    /// `None`, skips this check. With [`OnDisk`](super::OnDisk), implement [`damage`](super::OpenLog::damage) instead.
+    /// Returns a copy of `disk` that is corrupted differently for each `number`. The log is closed. The
+    /// default, `None`, skips this check. With [`OnDisk`](super::OnDisk), implement
+    /// [`damage`](super::OpenLog::damage) instead.
     #[doc(alias = "corrupted", alias = "damage")]
     fn damaged(&self, _disk: &Self::Disk, _number: u64) -> Option<Self::Disk> {
         None

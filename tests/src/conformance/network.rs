@@ -33,8 +33,8 @@ pub struct Started<C: TypeConfig, N, E> {
 
 /// Creates network endpoints for [`check_network`].
 ///
-/// The suite supplies its own [`Receiver`] in place of [`Raft`](openconsensus::Raft), so write your server against that
-/// trait.
+/// The suite supplies its own [`Receiver`] in place of [`Raft`](openconsensus::Raft), so write your server
+/// against that trait.
 pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     /// The runtime of the network. Call the suite inside it.
     type Runtime: AsyncRuntime;
@@ -48,8 +48,9 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
     /// Returns the runtime of the network.
     fn runtime(&self) -> Self::Runtime;
 
-    /// Starts node `id`, which passes messages, snapshots and unreachable reports to `receiver`. It listens at `place`
-    /// if given, and otherwise at an address that no node has used, as [`address_to_bind`](super::address_to_bind) chooses.
+    /// Starts node `id`, which passes messages, snapshots and unreachable reports to `receiver`. It listens
+    /// at `place` if given, and otherwise at an address that no node has used, as
+    /// [`address_to_bind`](super::address_to_bind) chooses.
     fn start(
         &self,
         id: C::NodeId,
@@ -57,7 +58,8 @@ pub trait NetworkFactory<C: TypeConfig>: Samples<C> {
         receiver: Arc<dyn Receiver<C>>,
     ) -> impl Future<Output = Started<C, Self::Network, Self::Endpoint>>;
 
-    /// Stops an endpoint as if its process had exited, closing its listener and connections, and aborting the calls in flight to it.
+    /// Stops an endpoint as if its process had exited, closing its listener and connections, and aborting the
+    /// calls in flight to it.
     fn stop(&self, endpoint: Self::Endpoint) -> impl Future<Output = ()>;
 
     /// The network's limits and capabilities.
@@ -117,8 +119,8 @@ impl Default for NetworkLimits {
 /// Checks both sides of a network against its contract, including nodes that stop, move and restart. See
 /// [`Report::assert_passed`].
 ///
-/// Call it inside the factory's runtime. Each wait is bounded by [`NetworkLimits::patience`], and by two seconds once a check has
-/// failed. So fix the first failure first.
+/// Call it inside the factory's runtime. Each wait is bounded by [`NetworkLimits::patience`], and by two
+/// seconds once a check has failed. So fix the first failure first.
 ///
 /// ```
 /// # use std::sync::Arc;

@@ -17,8 +17,8 @@ pub trait OpenLog<C: TypeConfig>: Samples<C> {
     /// Creates or reopens the log in [`Disk::path`]. In a cluster, the state machine has the same directory.
     fn open(&self, disk: &Disk) -> impl Future<Output = io::Result<Self::Log>>;
 
-    /// Corrupts the closed log in `dir`, differently for each `number`. Only you know which bytes its checksums
-    /// cover, so the default, `false`, skips this check.
+    /// Corrupts the closed log in `dir`, differently for each `number`. Only you know which bytes its
+    /// checksums cover, so the default, `false`, skips this check.
     ///
     /// [`OnDisk`] calls it on a copy, which it returns from [`LogStorageFactory::damaged`].
     #[doc(alias = "corrupt", alias = "damaged")]
@@ -38,8 +38,8 @@ pub trait OpenStateMachine<C: TypeConfig>: Samples<C> {
     /// See [`StateMachineFactory::contents`].
     fn contents(&self, machine: &mut Self::Machine) -> impl Future<Output = io::Result<Vec<u8>>>;
 
-    /// The file or directory of the snapshots, relative to the disk. The default is `snapshots`. The suite corrupts
-    /// the largest of its most deeply nested files, and skips that check if there is none.
+    /// The file or directory of the snapshots, relative to the disk. The default is `snapshots`. The suite
+    /// corrupts the largest of its most deeply nested files, and skips that check if there is none.
     fn snapshots(&self) -> PathBuf {
         "snapshots".into()
     }

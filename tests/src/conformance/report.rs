@@ -24,7 +24,8 @@ thread_local! {
     static SHOWS_NAMES: Cell<bool> = const { Cell::new(true) };
 }
 
-/// Keeps the suites on this thread from printing the names of their checks. For the tests that run thousands of suites.
+/// Keeps the suites on this thread from printing the names of their checks. For the tests that run thousands
+/// of suites.
 #[doc(hidden)]
 pub fn hide_check_names() {
     SHOWS_NAMES.set(false);
@@ -35,7 +36,8 @@ pub fn hide_check_names() {
 pub enum Verdict {
     /// The requirement is met.
     Passed,
-    /// The factory lacks a capability that the check needs, or the test [excludes](super::excluding) the check.
+    /// The factory lacks a capability that the check needs, or the test [excludes](super::excluding) the
+    /// check.
     Skipped {
         /// The missing capability.
         why: String,
@@ -134,8 +136,8 @@ impl Report {
         self.named(|verdict| matches!(verdict, Verdict::Passed))
     }
 
-    /// What the suite has not tested and why, one line each: faults that the factory cannot inject, and skipped checks.
-    /// The wording may change.
+    /// What the suite has not tested and why, one line each: faults that the factory cannot inject, and
+    /// skipped checks. The wording may change.
     pub fn untested(&self) -> Vec<String> {
         let skipped = self.outcomes.iter().filter_map(|outcome| match &outcome.verdict {
             Verdict::Skipped { why } => Some(format!("whether {}: {why}", outcome.check.replace('_', " "))),
@@ -151,7 +153,8 @@ impl Report {
 
     /// Asserts that no check failed. Skipped checks are allowed.
     ///
-    /// Writes what is [untested](Self::untested) to standard error, where `cargo test` shows it even for a test that passes.
+    /// Writes what is [untested](Self::untested) to standard error, where `cargo test` shows it even for a
+    /// test that passes.
     ///
     /// # Panics
     ///
@@ -352,7 +355,8 @@ impl fmt::Display for Report {
 
 /// Defines a function that runs the listed checks, each with the sentences of the contract that it verifies.
 ///
-/// The name of a check's function appears in reports and is passed to `assert_passed_except`, so it is public API.
+/// The name of a check's function appears in reports and is passed to `assert_passed_except`, so it is public
+/// API.
 macro_rules! checks {
     ($name:ident where [$($bounds:tt)+]; $($module:ident::$check:ident: [$($sentence:expr),+ $(,)?];)+) => {
         async fn $name<C, F>(report: &mut Report, factory: &F)

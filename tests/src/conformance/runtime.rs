@@ -20,7 +20,8 @@ use super::verdict::{CheckError, fail};
 pub struct RuntimeLimits {
     /// How late a timer may fire, by the runtime's clock. Default 3 seconds.
     pub lateness_max: Duration,
-    /// The timeout for each expected event, in real time so that it catches timers that never fire. Default 30 seconds.
+    /// The timeout for each expected event, in real time so that it catches timers that never fire. Default
+    /// 30 seconds.
     pub patience: Duration,
 }
 

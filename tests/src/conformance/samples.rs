@@ -13,15 +13,18 @@ pub(super) use values::{BOUNDARIES, SHAPES, Scale, Values, hard_states, snapshot
 
 /// Generates sample values of an application's types. It must be deterministic.
 pub trait Samples<C: TypeConfig> {
-    /// A command that is unique to `number`, of about `bytes` bytes by [`TypeConfig::command_bytes`]; minimal for 0.
+    /// A command that is unique to `number`, of about `bytes` bytes by [`TypeConfig::command_bytes`]; minimal
+    /// for 0.
     ///
-    /// The state must reveal which commands were applied and in which order, for example by overwriting a few keys.
+    /// The state must reveal which commands were applied and in which order, for example by overwriting a few
+    /// keys.
     fn command(&self, number: u64, bytes: usize) -> C::Command;
 
     /// The id of node `number`.
     ///
-    /// The suites use the numbers 1 to 7. They also use 0 and the largest ones, up to `u64::MAX`, where those give distinct ids without
-    /// a panic. So panic for an id that your application reserves. If your ids have a smaller range than their type, map `number` into it.
+    /// The suites use the numbers 1 to 7. They also use 0 and the largest ones, up to `u64::MAX`, where those
+    /// give distinct ids without a panic. So panic for an id that your application reserves. If your ids have
+    /// a smaller range than their type, map `number` into it.
     fn node_id(&self, number: u64) -> C::NodeId;
 
     /// The address of node `number`. The suites never connect to it.
@@ -47,7 +50,8 @@ impl Samples<Kv> for KvSamples {
                 Command::Put { key, value },
                 Command::Delete { key: format!("key {}", (number + 1) % KEYS) },
             ]),
-            // This succeeds only if the key is absent, so the state shows whether earlier commands were applied.
+            // This succeeds only if the key is absent, so the state shows whether earlier commands were
+            // applied.
             5 => Command::CompareAndSet { key, expected: None, value: Some(value) },
             _ => Command::Put { key, value },
         }

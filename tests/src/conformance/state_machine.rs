@@ -30,8 +30,8 @@ use crate::disk::Disk;
 
 /// Creates persistent or volatile state machines for [`check_state_machine`].
 ///
-/// Most checks need only [`disk`](Self::disk), [`open`](Self::open) and [`contents`](Self::contents). The other methods
-/// inject faults, as in [`LogStorageFactory`](super::LogStorageFactory). For a store on files,
+/// Most checks need only [`disk`](Self::disk), [`open`](Self::open) and [`contents`](Self::contents). The
+/// other methods inject faults, as in [`LogStorageFactory`](super::LogStorageFactory). For a store on files,
 /// [`OnDisk`](super::OnDisk) provides them.
 pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     /// The storage of one state machine: its snapshot and any persistent state.
@@ -46,7 +46,8 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
     /// Opens the state machine on `disk`. Any previous instance has been dropped.
     fn open(&self, disk: &Self::Disk) -> impl Future<Output = io::Result<Self::Machine>>;
 
-    /// A canonical dump of the application's state, such as its sorted keys and values, without the applied state.
+    /// A canonical dump of the application's state, such as its sorted keys and values, without the applied
+    /// state.
     fn contents(&self, machine: &mut Self::Machine) -> impl Future<Output = io::Result<Vec<u8>>>;
 
     /// Makes the next snapshot cover all applied entries. Implement it if snapshots are of the last flush:
@@ -61,12 +62,14 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
         true
     }
 
-    /// Whether the suite may skip indexes between batches, to reach high ones. Return `false` if a skipped index takes memory or time.
+    /// Whether the suite may skip indexes between batches, to reach high ones. Return `false` if a skipped
+    /// index takes memory or time.
     fn may_skip_indexes(&self) -> bool {
         true
     }
 
-    /// Corrupts the stored snapshot while the state machine is open. The default, `false`, skips these checks.
+    /// Corrupts the stored snapshot while the state machine is open. The default, `false`, skips these
+    /// checks.
     #[doc(alias = "corrupt_snapshot")]
     fn damage_snapshot(&self, _disk: &Self::Disk) -> bool {
         false
@@ -77,29 +80,29 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
-    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
-    /// the report says that a missing fsync can pass.
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not.
+    /// With the default, `false`, the report says that a missing fsync can pass.
     fn loses_unsynced_data(&self) -> bool {
         false
     }
 
-    /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its result is
-    /// ignored. The default, empty, skips these checks.
+    /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its
+    /// result is ignored. The default, empty, skips these checks.
     ///
-    /// The suite writes to these images, and crashes them again. Include torn writes, and the images of a killed process, whose
-    /// unsynced data is readable and still unsynced.
+    /// The suite writes to these images, and crashes them again. Include torn writes, and the images of a
+    /// killed process, whose unsynced data is readable and still unsynced.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
         Vec::new()
     }
 
-    /// Makes `disk` fail every operation after this many more. A later call should replace the limit, which is how the suite
-    /// repairs the disk. The default, `false`, skips these checks.
+    /// Makes `disk` fail every operation after this many more. A later call should replace the limit, which
+    /// is how the suite repairs the disk. The default, `false`, skips these checks.
     fn fail_after(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
 
-    /// Makes `disk` fail one write or fsync after this many more. As on Linux, a later fsync should succeed without the data of a
-    /// failed one. With the default, `false`, the report lists this as untested.
+    /// Makes `disk` fail one write or fsync after this many more. As on Linux, a later fsync should succeed
+    /// without the data of a failed one. With the default, `false`, the report lists this as untested.
     fn fail_once(&self, _disk: &Self::Disk, _operations: u64) -> bool {
         false
     }
@@ -118,9 +121,10 @@ pub trait StateMachineFactory<C: TypeConfig>: Samples<C> {
 
 /// Checks a state machine against its contract, on any executor. See [`Report::assert_passed`].
 ///
-/// To reach high indexes, one check skips some between two batches, which a node never does. If `apply` or a restart rejects that with
-/// an error or a panic, the check uses low indexes instead. See also [`StateMachineFactory::may_skip_indexes`].
-/// Likewise, another check stores 88 sessions instead of 2,100 if a restart after that many blank entries fails.
+/// To reach high indexes, one check skips some between two batches, which a node never does. If `apply` or a
+/// restart rejects that with an error or a panic, the check uses low indexes instead. See also
+/// [`StateMachineFactory::may_skip_indexes`]. Likewise, another check stores 88 sessions instead of 2,100 if
+/// a restart after that many blank entries fails.
 ///
 /// The checks with large batches and states come last, and are left out if another has failed.
 ///

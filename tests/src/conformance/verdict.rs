@@ -1,4 +1,5 @@
-//! Assertions for checks. They return the observed and the expected behaviour as an error, instead of panicking.
+//! Assertions for checks. They return the observed and the expected behaviour as an error, instead of
+//! panicking.
 
 use std::fmt::{Debug, Display};
 use std::io;
@@ -95,7 +96,8 @@ pub(super) fn ensure_ok_without_progress<T>(
     result.or_else(|error| fail(format!("{what}: the error {:?}: {error}", error.kind()), "success"))
 }
 
-/// Prints whether a call has failed. The `Debug` form of an error may have a backtrace, which would fill the message.
+/// Prints whether a call has failed. The `Debug` form of an error may have a backtrace, which would fill the
+/// message.
 pub(super) fn outcome<T>(result: &io::Result<T>) -> String {
     result.as_ref().map_or_else(|error| format!("Err({:?}: {error})", error.kind()), |_| "Ok".into())
 }

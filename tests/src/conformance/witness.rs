@@ -21,7 +21,8 @@ pub trait WitnessStorageFactory<C: TypeConfig>: Samples<C> {
     /// Creates an empty disk.
     fn disk(&self) -> Self::Disk;
 
-    /// Opens the storage on `disk`, and passes it to [`Witness::new`]. Any previous instance has been dropped.
+    /// Opens the storage on `disk`, and passes it to [`Witness::new`]. Any previous instance has been
+    /// dropped.
     fn open(&self, disk: &Self::Disk) -> impl Future<Output = io::Result<Witness<C>>>;
 
     /// Returns a copy of `disk` as after a power failure. The default, `None`, skips that check.
@@ -29,14 +30,14 @@ pub trait WitnessStorageFactory<C: TypeConfig>: Samples<C> {
         None
     }
 
-    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not. With the default, `false`,
-    /// the report says that a missing fsync can pass.
+    /// Whether [`crashed`](Self::crashed) drops what was not fsynced, which a copy of real files does not.
+    /// With the default, `false`, the report says that a missing fsync can pass.
     fn loses_unsynced_data(&self) -> bool {
         false
     }
 
-    /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its result is ignored. The
-    /// default, empty, skips that check.
+    /// Returns crash images of `disk` since the previous call. The first call starts the recording, and its
+    /// result is ignored. The default, empty, skips that check.
     fn crashes(&self, _disk: &Self::Disk) -> Vec<Self::Disk> {
         Vec::new()
     }

@@ -196,7 +196,8 @@ impl SystemCall {
     }
 }
 
-/// About half of a write. Linux copies whole pages, so only the limit on a file's size ends a write inside one.
+/// About half of a write. Linux copies whole pages, so only the limit on a file's size ends a write inside
+/// one.
 fn short_len(start: u64, len: u64, may_split_page: bool) -> Option<u64> {
     let unit = if may_split_page { 1 } else { PAGE_BYTES as u64 };
     let end = ((start + len / 2) / unit * unit).max((start + 1).next_multiple_of(unit));

@@ -62,14 +62,15 @@ impl Content {
         file.set_len(self.len)
     }
 
-    /// Picks the length and each page from `self` or `durable`. The argument of `survives` is whether the value
-    /// was inherited from `killed`.
+    /// Picks the length and each page from `self` or `durable`. The argument of `survives` is whether the
+    /// value was inherited from `killed`.
     pub(super) fn mix(&self, durable: &Self, killed: &Self, survives: &mut impl FnMut(bool) -> bool) -> Self {
         let len = if survives(self.len == killed.len) { self.len } else { durable.len };
         self.revert(durable, |offset| !survives(self.page(offset) == killed.page(offset))).resize(len)
     }
 
-    /// Keeps some of the overwritten pages, and a prefix of the `appended` bytes. Any other change of the length is atomic.
+    /// Keeps some of the overwritten pages, and a prefix of the `appended` bytes. Any other change of the
+    /// length is atomic.
     pub(super) fn tear(&self, durable: &Self, appended: &[Range<u64>], random: &mut Rng) -> Self {
         let appended = appended.iter().map(|bytes| bytes.start.max(durable.len)..bytes.end.min(self.len));
         let appended: Vec<_> = appended.filter(|bytes| !bytes.is_empty()).collect();
@@ -90,7 +91,8 @@ impl Content {
         self.revert(durable, is_lost).resize(len)
     }
 
-    /// Keeps its length, and loses one sector, one page, or random sectors. Lost appended bytes read as zeros.
+    /// Keeps its length, and loses one sector, one page, or random sectors. Lost appended bytes read as
+    /// zeros.
     pub(super) fn reorder(&self, durable: &Self, random: &mut Rng) -> Self {
         let pages = self.changed_pages(durable);
         let starts = (0..PAGE_BYTES).step_by(SECTOR_BYTES);

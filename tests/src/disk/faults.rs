@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-/// The operations that fail. For the first three, consecutive writes to one file are one operation, so that a short
-/// sweep reaches every fsync. The last three count every [`Call`] but reads.
+/// The operations that fail. For the first three, consecutive writes to one file are one operation, so that a
+/// short sweep reaches every fsync. The last three count every [`Call`] but reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// All further writes and fsyncs, with `ENOSPC`.
@@ -93,8 +93,8 @@ impl Faults {
         std::mem::take(self).has_failed
     }
 
-    /// Pauses the next read or write of another thread, once `after_bytes` have passed. That thread delivers a
-    /// sender, and continues when that is used or dropped, or after `limit`.
+    /// Pauses the next read or write of another thread, once `after_bytes` have passed. That thread delivers
+    /// a sender, and continues when that is used or dropped, or after `limit`.
     pub(crate) fn pause(&mut self, after_bytes: u64, limit: Duration) -> oneshot::Receiver<mpsc::Sender<()>> {
         let (announce, paused) = oneshot::channel();
         self.pause = Some(Pause { after_bytes, limit, caller: thread::current().id(), announce });

@@ -1,11 +1,11 @@
 //! The macro that puts a test program's own I/O functions in the place of the C library's.
 
-/// Lets a [`Disk`](crate::disk::Disk) simulate power loss and I/O errors. Write it once, at the top level of a
-/// test program.
+/// Lets a [`Disk`](crate::disk::Disk) simulate power loss and I/O errors. Write it once, at the top level of
+/// a test program.
 ///
-/// It defines `fsync`, `msync`, `write`, `read`, `fopen` and their relatives, so the linker binds all Rust, C and C++
-/// code of that program to them, also in shared libraries. Calls on other files go to the kernel. It does
-/// nothing except on 64-bit Linux with glibc.
+/// It defines `fsync`, `msync`, `write`, `read`, `fopen` and their relatives, so the linker binds all Rust, C
+/// and C++ code of that program to them, also in shared libraries. Calls on other files go to the kernel. It
+/// does nothing except on 64-bit Linux with glibc.
 #[macro_export]
 macro_rules! intercept_io {
     () => {

@@ -46,7 +46,8 @@ impl Mounted {
         self.inodes.values().try_for_each(|(id, file)| read(&mut self.tree, *id, file))
     }
 
-    /// Drops the clean pages within `bytes` from the cache, unless they are mapped. That changes only the lost ones.
+    /// Drops the clean pages within `bytes` from the cache, unless they are mapped. That changes only the
+    /// lost ones.
     pub(super) fn evict(&mut self, inode: Inode, bytes: &Range<u64>) -> io::Result<()> {
         let Some((id, file)) =
             self.inodes.get(&inode).filter(|(id, _)| self.tree.lost_pages.contains_key(id))

@@ -31,7 +31,8 @@ unsafe extern "C" {
     fn fopencookie(cookie: *mut FILE, mode: *const c_char, functions: Functions) -> *mut FILE;
 }
 
-/// Calls glibc's function `name`. A stream that can write to a disk is wrapped in one that makes the routed calls.
+/// Calls glibc's function `name`. A stream that can write to a disk is wrapped in one that makes the routed
+/// calls.
 ///
 /// # Safety
 ///

@@ -18,11 +18,13 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// For a pipe or a socket, this neither allocates nor locks: signal handlers and forked children write to those.
+    /// For a pipe or a socket, this neither allocates nor locks: signal handlers and forked children write to
+    /// those.
     #[expect(unsafe_code, reason = "the C library passes raw file descriptors")]
     pub(super) fn of(argument: i64) -> Option<Self> {
         let fd = Some(argument as i32).filter(|fd| 0 <= *fd)?;
-        // SAFETY: the caller of the C function keeps the descriptor open during its call, and this never closes it.
+        // SAFETY: the caller of the C function keeps the descriptor open during its call, and this never
+        // closes it.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(fd) });
         let found = file.metadata().ok().filter(|found| found.is_file() || found.is_dir())?;
         Some(Self { file, found })

@@ -271,8 +271,8 @@ impl Tree {
         settled
     }
 
-    /// The path and position of each reachable link, parents first. A link has its visible entry if `is_new`, and
-    /// otherwise its durable one.
+    /// The path and position of each reachable link, parents first. A link has its visible entry if `is_new`,
+    /// and otherwise its durable one.
     fn walk(&self, is_new: impl Fn(usize) -> bool) -> Vec<(PathBuf, usize)> {
         let mut found = Vec::new();
         let mut directories = vec![(ROOT, PathBuf::from("."))];

@@ -41,7 +41,8 @@ impl<T> Clone for Shared<T> {
     }
 }
 
-/// Asserts at compile time that the stores and the transport are not `Send`. Otherwise the single-threaded run would prove nothing.
+/// Asserts at compile time that the stores and the transport are not `Send`. Otherwise the single-threaded
+/// run would prove nothing.
 #[cfg(feature = "single-threaded")]
 const _: () = {
     /// `Marker` can be inferred only for a type that is not `Send`. Both impls apply to any other type.

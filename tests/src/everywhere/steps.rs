@@ -26,7 +26,8 @@ pub(super) async fn run<R: AsyncRuntime, F: Fn() -> R>(mut nodes: Nodes<R, F>) {
     shut_down_all(&mut nodes).await;
 }
 
-/// For a network with queues, from which a killed node could catch up without the snapshot that [`run`] expects.
+/// For a network with queues, from which a killed node could catch up without the snapshot that [`run`]
+/// expects.
 pub(super) async fn run_without_kills<R: AsyncRuntime, F: Fn() -> R>(mut nodes: Nodes<R, F>) {
     bootstrap(&mut nodes).await;
     writes(&mut nodes).await;
@@ -57,7 +58,8 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
         }
     }
 
-    /// Reads on every running node. Each state must agree with the recorded outcomes, and all states must be equal.
+    /// Reads on every running node. Each state must agree with the recorded outcomes, and all states must be
+    /// equal.
     async fn check_states(&mut self) {
         let leader = self.leader().await;
         let mut states = BTreeMap::new();
@@ -67,7 +69,8 @@ impl<R: AsyncRuntime, F: Fn() -> R> Nodes<R, F> {
             assert!(0 < index, "the read index is zero");
             self.outcomes.check(id, &self.pairs(id));
         }
-        // Reads order only acknowledged writes. Wait until the other committed writes are applied everywhere too.
+        // Reads order only acknowledged writes. Wait until the other committed writes are applied everywhere
+        // too.
         let last = leader.metrics().latest().last;
         self.until("all nodes to apply the leader's log", |seen| {
             seen.values().all(|metrics| last <= metrics.applied).then_some(())
@@ -295,8 +298,8 @@ async fn catch_up_by_snapshot<R: AsyncRuntime, F: Fn() -> R>(nodes: &mut Nodes<R
     let follower = nodes.follower_of(leader);
     let last = nodes.raft(follower).metrics().latest().last.index;
     nodes.kill(follower).await;
-    // Two batches, because the leader caches a whole batch while it needs any part of it, and could replicate all of
-    // the second from memory.
+    // Two batches, because the leader caches a whole batch while it needs any part of it, and could replicate
+    // all of the second from memory.
     nodes.write(150).await;
     nodes.write(150).await;
     let leader = nodes.leader().await;

@@ -50,10 +50,11 @@ pub struct Violation {
     pub key: String,
     /// The number of operations on the key.
     pub operations: usize,
-    /// A subset of the operations that is not linearizable by itself, as indexes into [`History::operations`].
+    /// A subset of the operations that is not linearizable by itself, as indexes into
+    /// [`History::operations`].
     pub shown: Vec<usize>,
-    /// The operations of [`shown`](Self::shown) that returned, but whose outcome could be unknown without removing the
-    /// violation.
+    /// The operations of [`shown`](Self::shown) that returned, but whose outcome could be unknown without
+    /// removing the violation.
     pub relaxed: Vec<usize>,
     /// Whether no further operation can be removed. `false` if shrinking ran out of time.
     pub is_minimal: bool,
@@ -118,10 +119,11 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Checks whether `history` is linearizable: whether each operation can take effect at one instant between its call and
-/// its return, such that [`model`](Model) gives every observed response.
+/// Checks whether `history` is linearizable: whether each operation can take effect at one instant between
+/// its call and its return, such that [`model`](Model) gives every observed response.
 ///
-/// There are no false positives or negatives. A key that cannot be decided within `limits` is reported as undecided.
+/// There are no false positives or negatives. A key that cannot be decided within `limits` is reported as
+/// undecided.
 pub fn check<M: Model>(model: &M, history: &History<M::Request, M::Response>, limits: &Limits) -> Report {
     let mut parts: BTreeMap<M::Key, Vec<Item<'_, M>>> = BTreeMap::new();
     for (index, operation) in history.operations().iter().enumerate() {
@@ -177,8 +179,8 @@ pub(super) fn linearize<M: Model>(
     search(model, model.initial(key), &without_unobserved(model, items), work)
 }
 
-/// Removes the operations with an unknown outcome whose effect no other operation can have observed. By the contract of
-/// [`Model::leaves`], any linearization stays valid without them.
+/// Removes the operations with an unknown outcome whose effect no other operation can have observed. By the
+/// contract of [`Model::leaves`], any linearization stays valid without them.
 pub(super) fn without_unobserved<'a, M: Model>(model: &M, items: &[Item<'a, M>]) -> Vec<Item<'a, M>> {
     let mut kept = items.to_vec();
     loop {

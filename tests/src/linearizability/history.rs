@@ -16,7 +16,8 @@ pub struct Operation<O, R> {
     pub called: Moment,
     /// The request.
     pub request: O,
-    /// The time of the return, at or after the moment the response arrived. `None` if the operation is still pending.
+    /// The time of the return, at or after the moment the response arrived. `None` if the operation is still
+    /// pending.
     pub ended: Option<Moment>,
     /// The outcome.
     pub outcome: Outcome<R>,
@@ -36,7 +37,8 @@ pub enum Outcome<R> {
 /// A moment of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
-    /// Its position among all moments of the history. Only this defines the order, because clocks may be coarse.
+    /// Its position among all moments of the history. Only this defines the order, because clocks may be
+    /// coarse.
     pub order: u64,
     /// Nanoseconds since the start, for display only.
     pub at_ns: u64,

@@ -5,11 +5,11 @@ use std::hash::Hash;
 
 /// The sequential specification that a history is checked against.
 ///
-/// All methods are pure: the same arguments give the same result, and they are called in any order, any number of
-/// times.
+/// All methods are pure: the same arguments give the same result, and they are called in any order, any
+/// number of times.
 pub trait Model {
-    /// Operations on different keys are independent, and are checked separately. A constant key checks the whole
-    /// history at once.
+    /// Operations on different keys are independent, and are checked separately. A constant key checks the
+    /// whole history at once.
     type Key: Clone + Ord + Display;
     /// The state of one key. Keep it small: the checker holds many.
     type State: Clone + Eq + Hash + Debug;
@@ -38,9 +38,9 @@ pub trait Model {
 
     /// The marks that `request` may leave. [`Marks::none`] guarantees that it does not change the state.
     ///
-    /// With [`sees`](Self::sees), this lets the checker omit unobserved operations whose outcome is unknown. If `a`
-    /// leaves marks and `b` sees none of them, then wherever `b` is possible directly after `a`, it must also be possible
-    /// without `a`, and either lead to the same state or leave the state unchanged.
+    /// With [`sees`](Self::sees), this lets the checker omit unobserved operations whose outcome is unknown.
+    /// If `a` leaves marks and `b` sees none of them, then wherever `b` is possible directly after `a`, it
+    /// must also be possible without `a`, and either lead to the same state or leave the state unchanged.
     ///
     /// The default claims nothing and is always right.
     fn leaves(&self, request: &Self::Request, response: Option<&Self::Response>) -> Marks<Self::Mark> {

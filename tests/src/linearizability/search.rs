@@ -1,18 +1,19 @@
 //! The search for a linearization of one key's operations.
 //!
-//! A *configuration* is a set of linearized operations and the state after them. An operation may come next if no
-//! remaining operation returned before it was called. The search is depth-first, and never revisits a configuration
-//! (Lowe). Three rules prune it:
+//! A *configuration* is a set of linearized operations and the state after them. An operation may come next
+//! if no remaining operation returned before it was called. The search is depth-first, and never revisits a
+//! configuration (Lowe). Three rules prune it:
 //!
-//! - *Read-only operations are taken greedily.* If one may come next and is valid, any linearization from here stays
-//!   valid with it moved to the front, so no alternative needs to be tried. This does not hold for a write that merely
-//!   leaves this state unchanged, such as deleting an absent key: it may be needed later.
-//! - *Operations with an unknown outcome are tried last, and only before a completed one.* A linearization need not
-//!   contain them, so trailing ones can be dropped, and each remaining one precedes a completed operation. Among equal
-//!   ones, the first is as good as any. One that leaves the state unchanged is unnecessary. So is one that the next
-//!   operation does not observe: it can be dropped, or moved after that operation.
-//! - *Subsumption.* Of two configurations with the same completed operations and state, one that has used a subset of
-//!   the other's unknown operations can do everything the other can. The other is not visited.
+//! - *Read-only operations are taken greedily.* If one may come next and is valid, any linearization from
+//!   here stays valid with it moved to the front, so no alternative needs to be tried. This does not hold for
+//!   a write that merely leaves this state unchanged, such as deleting an absent key: it may be needed later.
+//! - *Operations with an unknown outcome are tried last, and only before a completed one.* A linearization
+//!   need not contain them, so trailing ones can be dropped, and each remaining one precedes a completed
+//!   operation. Among equal ones, the first is as good as any. One that leaves the state unchanged is
+//!   unnecessary. So is one that the next operation does not observe: it can be dropped, or moved after that
+//!   operation.
+//! - *Subsumption.* Of two configurations with the same completed operations and state, one that has used a
+//!   subset of the other's unknown operations can do everything the other can. The other is not visited.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -135,7 +136,8 @@ struct Search<'a, M: Model> {
     done: Vec<bool>,
     /// The first completed operation that is not linearized.
     first: usize,
-    /// The visited configurations, each with the minimal sets of unknown operations that were used to reach it.
+    /// The visited configurations, each with the minimal sets of unknown operations that were used to reach
+    /// it.
     visited: HashMap<Configuration<M::State>, Vec<Set>>,
     work: &'a mut Work,
 }
@@ -254,8 +256,9 @@ impl<M: Model> Search<'_, M> {
         true
     }
 
-    /// The end of the range of `completed` that may come next, and the earliest return among the remaining operations.
-    /// They are sorted by call, so no later operation can have returned before one in the range was called.
+    /// The end of the range of `completed` that may come next, and the earliest return among the remaining
+    /// operations. They are sorted by call, so no later operation can have returned before one in the range
+    /// was called.
     fn horizon(&self) -> (usize, u64) {
         let mut least_end = u64::MAX;
         let mut at = self.first;
@@ -268,8 +271,8 @@ impl<M: Model> Search<'_, M> {
         (at, least_end)
     }
 
-    /// The linearized operations after `first`. All lie before the horizon, because each was a candidate when it was
-    /// taken.
+    /// The linearized operations after `first`. All lie before the horizon, because each was a candidate when
+    /// it was taken.
     fn window(&self) -> Set {
         let mut window = Set::new();
         for at in self.first..self.horizon().0 {

@@ -1,7 +1,7 @@
 //! Shrinks a violation: removes or relaxes operations as long as the history stays non-linearizable.
 //!
-//! Each step only relaxes the history, so shrinking never introduces a violation. A read-only operation is removed. Any
-//! other gets an unknown outcome, and is removed if no operation observed it.
+//! Each step only relaxes the history, so shrinking never introduces a violation. A read-only operation is
+//! removed. Any other gets an unknown outcome, and is removed if no operation observed it.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -31,7 +31,8 @@ pub(super) fn shrink<'a, M: Model>(
     let mut shrinking = Shrinking { model, key, limits, deadline, steps_max: limits.steps_max, best };
     // No linearization gets past this return, so later operations are usually irrelevant.
     shrinking.try_with(&cut);
-    // Remove reads first. Unknown operations that only they observed disappear too, which makes later attempts cheaper.
+    // Remove reads first. Unknown operations that only they observed disappear too, which makes later
+    // attempts cheaper.
     shrinking.relax_chunks(Scope::Reads);
     shrinking.relax_chunks(Scope::Everything);
     shrinking.best
@@ -42,7 +43,8 @@ struct Shrinking<'m, 'a, M: Model> {
     key: &'m M::Key,
     limits: &'m Limits,
     deadline: Instant,
-    /// The budget of one attempt. A relaxed history can cost far more than the original, and is then better skipped.
+    /// The budget of one attempt. A relaxed history can cost far more than the original, and is then better
+    /// skipped.
     steps_max: u64,
     best: Shrunk<'a, M>,
 }
@@ -55,8 +57,8 @@ enum Scope {
 }
 
 impl<'a, M: Model> Shrinking<'_, 'a, M> {
-    /// Adopts `items` if they are not linearizable either. Returns `false` if they are, or if the search exceeds its
-    /// budget.
+    /// Adopts `items` if they are not linearizable either. Returns `false` if they are, or if the search
+    /// exceeds its budget.
     fn try_with(&mut self, items: &[Item<'a, M>]) -> bool {
         let mut work = Work::new(&Limits { steps_max: self.steps_max, ..*self.limits }, self.deadline);
         match linearize(self.model, self.key, items, &mut work) {
@@ -82,8 +84,8 @@ impl<'a, M: Model> Shrinking<'_, 'a, M> {
                     return;
                 }
                 let end = self.best.items.len().min(begin + size);
-                // After a success, retry this position: it holds other operations now, or the same ones cannot be
-                // relaxed again.
+                // After a success, retry this position: it holds other operations now, or the same ones
+                // cannot be relaxed again.
                 match relaxed(self.model, &self.best.items, begin..end, scope) {
                     Some(items) if self.try_with(&items) => has_changed = true,
                     Some(_) | None => begin = end,

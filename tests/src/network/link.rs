@@ -136,7 +136,8 @@ impl<C: TypeConfig> Queue<C> {
         (first.key().0 <= now).then(|| first.remove())
     }
 
-    /// Occupies the link with `messages`, and returns when their last byte is sent. `None` if the queue is full.
+    /// Occupies the link with `messages`, and returns when their last byte is sent. `None` if the queue is
+    /// full.
     fn transmit(&mut self, now: Instant, byte_time: Duration, messages: &[Message<C>]) -> Option<Instant> {
         if byte_time.is_zero() {
             return Some(now);
@@ -207,7 +208,8 @@ mod tests {
             .collect()
     }
 
-    /// Sends `total` messages a millisecond apart. Returns their rounds in arrival order, and the number dropped.
+    /// Sends `total` messages a millisecond apart. Returns their rounds in arrival order, and the number
+    /// dropped.
     fn arrivals(seed: u64, faults: &LinkFaults, total: u64) -> (Vec<u64>, u64) {
         let start = Instant::now();
         let mut queue = Queue { random: fastrand::Rng::with_seed(seed), ..Queue::new(start) };

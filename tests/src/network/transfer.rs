@@ -61,8 +61,8 @@ async fn transfer<C: TypeConfig>(
     let Some(receiver) = hub.lock().nodes.get(&link.1).map(|node| node.receiver.clone()) else {
         return Err(aborted("the receiver disconnected"));
     };
-    // The receiver runs in its own task, as it would on another machine. It outlives the sender, and then sees a broken
-    // stream.
+    // The receiver runs in its own task, as it would on another machine. It outlives the sender, and then
+    // sees a broken stream.
     hub.runtime.spawn(async move {
         let response = receiver.receive_snapshot(request, stream_of(arriving)).await;
         // The sender may have given up.

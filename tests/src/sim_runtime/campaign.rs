@@ -45,9 +45,9 @@ const RECOVERY_TIMEOUTS_MAX: u64 = 5;
 
 /// One randomized run of a key-value cluster.
 ///
-/// Clients read and write during random faults, alongside misbehaving clients that cancel and abandon their calls. Then
-/// all faults are repaired. The cluster must recover by itself and converge, and the clients' history must be
-/// linearizable.
+/// Clients read and write during random faults, alongside misbehaving clients that cancel and abandon their
+/// calls. Then all faults are repaired. The cluster must recover by itself and converge, and the clients'
+/// history must be linearizable.
 #[derive(Clone, Debug)]
 pub struct KvCampaign {
     /// The number of initial voters.
@@ -102,8 +102,8 @@ pub struct FeatureReport {
 }
 
 impl KvCampaign {
-    /// Derives a run from `seed`: most often three voters, any kind of state machine, all or some kinds of fault, and
-    /// randomized limits.
+    /// Derives a run from `seed`: most often three voters, any kind of state machine, all or some kinds of
+    /// fault, and randomized limits.
     pub fn of_seed(seed: u64) -> Self {
         // Inverted, so that these draws differ from those of the simulation with the same seed.
         let mut random = fastrand::Rng::with_seed(!seed);
@@ -244,8 +244,8 @@ impl FeatureCampaign {
         drop(misbehaving);
         group.repair().await;
         if !base.options.config.tuning.pre_vote || !self.features.zones.is_empty() {
-            // With one of three voters lost, perhaps only one survivor can win, and without pre-vote both may campaign
-            // many times. With the only member of a zone lost, writes wait for the operator.
+            // With one of three voters lost, perhaps only one survivor can win, and without pre-vote both may
+            // campaign many times. With the only member of a zone lost, writes wait for the operator.
             let all_replaced = || (!group.has_lost_disks()).then_some(());
             group.until(RECOVERY_MAX, "lost members to be replaced", all_replaced).await;
         }
@@ -320,8 +320,8 @@ impl FeatureCampaign {
     }
 }
 
-/// Enables all kinds of fault for half of the seeds. Otherwise picks a random subset, so that rare combinations get
-/// time to occur.
+/// Enables all kinds of fault for half of the seeds. Otherwise picks a random subset, so that rare
+/// combinations get time to occur.
 fn random_disturbances(random: &mut fastrand::Rng) -> Disturbances {
     if random.bool() {
         return Disturbances::all();
@@ -340,8 +340,8 @@ fn random_disturbances(random: &mut fastrand::Rng) -> Disturbances {
 
 fn random_options(random: &mut fastrand::Rng) -> SimOptions {
     let defaults = SimOptions::default();
-    // Never disable both: a node that is unaware of its removal would depose one leader after another (Raft paper,
-    // section 6), and the cluster would never converge.
+    // Never disable both: a node that is unaware of its removal would depose one leader after another (Raft
+    // paper, section 6), and the cluster would never converge.
     let (pre_vote, check_quorum) = [(false, true), (true, false), (true, true)][random.usize(..8).min(2)];
     let leases = random.u8(0..3) != 0;
     let config = Config {

@@ -19,7 +19,8 @@ pub(super) async fn cancel(world: &SimRuntime, call: impl Future<Output = ()>) {
     select(polled, pin!(pause(world))).await;
 }
 
-/// Makes a call three times: one is cancelled, one overlaps it and runs to its end, and the last follows the cancellation.
+/// Makes a call three times: one is cancelled, one overlaps it and runs to its end, and the last follows the
+/// cancellation.
 pub(super) async fn cancel_and_repeat<F: Future<Output = ()>>(world: &SimRuntime, call: impl Fn() -> F) {
     let retried = async {
         cancel(world, call()).await;

@@ -27,9 +27,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
-    /// Writes through the leader. Retries for up to 20 seconds of virtual time, but only after errors which guarantee
-    /// that the command was not applied. The outcome is unknown if a node does not respond within 5 seconds, for
-    /// example because it was killed or paused.
+    /// Writes through the leader. Retries for up to 20 seconds of virtual time, but only after errors which
+    /// guarantee that the command was not applied. The outcome is unknown if a node does not respond within 5
+    /// seconds, for example because it was killed or paused.
     pub async fn write(&self, command: C::Command) -> Outcome<C::Response>
     where
         C::Command: Clone,
@@ -78,10 +78,12 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         Some(SessionNumbers::new(node.raft.new_session()))
     }
 
-    /// Writes exactly once, by retrying in a session. Waits `timeout` for the first response, and doubles that for each
-    /// retry, up to 5 seconds. Reports a violation if the outcome is still unknown after 60 seconds.
+    /// Writes exactly once, by retrying in a session. Waits `timeout` for the first response, and doubles
+    /// that for each retry, up to 5 seconds. Reports a violation if the outcome is still unknown after 60
+    /// seconds.
     ///
-    /// The timeout must grow: a client that always waits 20 ms for a write that takes 50 ms would never get a response.
+    /// The timeout must grow: a client that always waits 20 ms for a write that takes 50 ms would never get a
+    /// response.
     pub async fn write_once(
         &self,
         session: &SessionNumbers,
@@ -103,9 +105,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
                 let request = async move { raft.write_in_session(name, command).await };
                 match self.request_within(timeout, request).await {
                     Some(Ok(response)) => {
-                        // A node may crash after storing the effects but before the oracle sees them, and a retry then
-                        // gets the stored response. So after an unresolved attempt, the oracle must not require that it
-                        // saw the command applied.
+                        // A node may crash after storing the effects but before the oracle sees them, and a
+                        // retry then gets the stored response. So after an unresolved attempt, the oracle
+                        // must not require that it saw the command applied.
                         let unknown = WriteError::Unknown { log_id: LogId::ZERO };
                         let outcome = if is_unresolved { Err(unknown) } else { Ok(response.clone()) };
                         oracle.record_outcome::<C>(&shown, &outcome);
@@ -128,12 +130,13 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         Outcome::Absent
     }
 
-    /// Makes one write attempt on node `id`. Returns [`WriteError::Unknown`] if the node is killed meanwhile or does
-    /// not respond.
+    /// Makes one write attempt on node `id`. Returns [`WriteError::Unknown`] if the node is killed meanwhile
+    /// or does not respond.
     ///
     /// # Errors
     ///
-    /// Those of [`Raft::write`](openconsensus::Raft::write), and [`WriteError::NotLeader`] if the node is not running.
+    /// Those of [`Raft::write`](openconsensus::Raft::write), and [`WriteError::NotLeader`] if the node is not
+    /// running.
     pub async fn write_at(
         &self,
         id: u64,
@@ -184,8 +187,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
     }
 
-    /// Confirms a linearizable read on node `id`, and returns the reader of its state, which then has every write that
-    /// was acknowledged before this call. Returns `None` if the node is not running or the read fails.
+    /// Confirms a linearizable read on node `id`, and returns the reader of its state, which then has every
+    /// write that was acknowledged before this call. Returns `None` if the node is not running or the read
+    /// fails.
     pub async fn read(&self, id: u64) -> Option<S> {
         let node = self.running_node(id)?;
         let raft = node.raft;
@@ -218,8 +222,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         (!running.is_empty()).then(|| running[index % running.len()])
     }
 
-    /// Returns the result of `request`, or `None` after `timeout`. The request keeps running either way, so that
-    /// [`converge`](Self::converge) can check that every request eventually completes.
+    /// Returns the result of `request`, or `None` after `timeout`. The request keeps running either way, so
+    /// that [`converge`](Self::converge) can check that every request eventually completes.
     pub(super) async fn request_within<T: MaybeSend + 'static>(
         &self,
         timeout: Duration,

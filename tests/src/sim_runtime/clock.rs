@@ -21,7 +21,8 @@ impl NodeClock {
         Self::default()
     }
 
-    /// A random bad clock: minutes off, up to 5% fast or slow, with timers up to 5 ms late and one in fifty early.
+    /// A random bad clock: minutes off, up to 5% fast or slow, with timers up to 5 ms late and one in fifty
+    /// early.
     pub fn skewed(random: &mut fastrand::Rng) -> Self {
         Self {
             offset: Duration::from_millis(random.u64(0..600_000)),

@@ -14,11 +14,11 @@ use super::options::SimOptions;
 use super::program::{ONLY_GROUP, Process, Program, Start};
 use super::runtime::Sim;
 
-/// A cluster in a [`Sim`]: real [`Raft`] nodes over an application's stores, with a simulated network and disk latency.
-/// Clones are cheap and share the cluster.
+/// A cluster in a [`Sim`]: real [`Raft`] nodes over an application's stores, with a simulated network and
+/// disk latency. Clones are cheap and share the cluster.
 ///
-/// Node 3 runs alone on host 3, and so on. A cluster dereferences to [`SimGroup`] for clients, and on to [`SimHosts`]
-/// for faults. The [`SimApplication`] keeps the durable data of the nodes.
+/// Node 3 runs alone on host 3, and so on. A cluster dereferences to [`SimGroup`] for clients, and on to
+/// [`SimHosts`] for faults. The [`SimApplication`] keeps the durable data of the nodes.
 pub struct SimCluster<A: SimApplication> {
     app: Arc<A>,
     group: SimGroup<A::Types, A::Reader>,

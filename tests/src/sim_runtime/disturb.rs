@@ -28,13 +28,13 @@ pub struct Disturbances {
     pub messages: bool,
     /// Disks slow down, stall, fill up and fail.
     pub disks: bool,
-    /// Members are added, removed, promoted and demoted. In a group with zones, those and the zone rule change too. On hosts
-    /// with many groups, the stores of former members are deleted.
+    /// Members are added, removed, promoted and demoted. In a group with zones, those and the zone rule
+    /// change too. On hosts with many groups, the stores of former members are deleted.
     pub membership: bool,
     /// Leadership is transferred, campaigns are forced, and snapshots are built.
     pub administration: bool,
-    /// Members restart with an empty disk or a copy of another node's, if the cluster can survive that. An operator
-    /// replaces them under new ids. Only in a [`SimCluster`](super::SimCluster).
+    /// Members restart with an empty disk or a copy of another node's, if the cluster can survive that. An
+    /// operator replaces them under new ids. Only in a [`SimCluster`](super::SimCluster).
     pub losses: bool,
 }
 
@@ -69,8 +69,8 @@ impl Disturbances {
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// Injects random faults, up to 200 ms apart, for `duration` of virtual time. Faults that are active at the end
-    /// last until [`repair`](Self::repair).
+    /// Injects random faults, up to 200 ms apart, for `duration` of virtual time. Faults that are active at
+    /// the end last until [`repair`](Self::repair).
     ///
     /// # Panics
     ///
@@ -210,8 +210,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
                 network.set_link_faults(node, other, LinkFaults { delay, ..LinkFaults::default() });
             }
             3 => network.set_snapshot_faults(SnapshotFaults {
-                // No bit flips: an application's snapshots need no checksums, because the transport is trusted to have
-                // them.
+                // No bit flips: an application's snapshots need no checksums, because the transport is
+                // trusted to have them.
                 flip_bit_at: None,
                 break_after_bytes: self.random.bool().then(|| self.random.u64(0..3000)),
                 stall_after_bytes: self.random.bool().then(|| self.random.u64(0..3000)),
@@ -301,7 +301,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Ch
         });
     }
 
-    /// Skipped while a membership change is pending, because that may remove voters that the quorum would then need.
+    /// Skipped while a membership change is pending, because that may remove voters that the quorum would
+    /// then need.
     fn lose_disk(&mut self, host: u64, other: u64) {
         let is_open = self.changes.values().any(|open| 1 < Arc::strong_count(open));
         if !is_open {

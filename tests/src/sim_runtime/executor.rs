@@ -33,7 +33,8 @@ pub(super) struct Executor {
     pub(super) seed: u64,
     /// An arbitrary epoch, which is never compared with real time.
     pub(super) origin: Instant,
-    /// The true time since the start, in nanoseconds. Kept outside the mutex, because clocks are read very often.
+    /// The true time since the start, in nanoseconds. Kept outside the mutex, because clocks are read very
+    /// often.
     elapsed: Arc<AtomicU64>,
     state: Mutex<State>,
     ready: Arc<Ready>,
@@ -72,7 +73,8 @@ struct Process {
     held: Vec<TaskId>,
 }
 
-/// The ready tasks, sorted by id, so that the next choice depends only on the seed and not on the order of wake-ups.
+/// The ready tasks, sorted by id, so that the next choice depends only on the seed and not on the order of
+/// wake-ups.
 #[derive(Default)]
 struct Ready {
     tasks: Mutex<Vec<TaskId>>,

@@ -203,7 +203,8 @@ impl<W: App> Fleet<W> {
         self.runtime(machine).inspect(|runtime| runtime.set_wall_clock(*ahead_ms));
     }
 
-    /// Ignores the oracle, which allows each group one history: for a test that restores a group, or starts a copy of a node.
+    /// Ignores the oracle, which allows each group one history: for a test that restores a group, or starts a
+    /// copy of a node.
     pub fn allow_several_histories(&self) {
         self.has_several_histories.set(true);
     }

@@ -35,8 +35,8 @@ const JUMP_MS_MIN: i64 = 498;
 /// How many ids are searched for a fresh one that maps to a given host.
 const ID_SEARCH_MAX: u64 = 10_000;
 
-/// One group of a simulation: its nodes by id, and clients that write and read. Dereferences to [`SimHosts`] for
-/// faults.
+/// One group of a simulation: its nodes by id, and clients that write and read. Dereferences to [`SimHosts`]
+/// for faults.
 pub struct SimGroup<C: TypeConfig<NodeId = u64>, S> {
     hosts: SimHosts<C, S>,
     id: GroupId,
@@ -49,8 +49,9 @@ pub(super) struct Observed<C: TypeConfig> {
     pub(super) oracle: Oracle,
     pub(super) logs: Logs<C>,
     pub(super) uses: Uses,
-    /// Whether [`SimHosts::operate`] manages the group. It then shuts nodes down, and deleting a [needed](Self::needs) replica is a
-    /// violation. Otherwise the application may be deleting the whole group.
+    /// Whether [`SimHosts::operate`] manages the group. It then shuts nodes down, and deleting a
+    /// [needed](Self::needs) replica is a violation. Otherwise the application may be deleting the whole
+    /// group.
     pub(super) is_operated: Arc<AtomicBool>,
     /// Whether [`SimHosts::disturb`] has requested a membership change, which may cancel a replacement.
     pub(super) has_random_changes: Arc<AtomicBool>,
@@ -164,7 +165,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.observed.oracle.coverage()
     }
 
-    /// Waits for a leader that a quorum of voters follows and that has applied an entry of its term. Returns its id.
+    /// Waits for a leader that a quorum of voters follows and that has applied an entry of its term. Returns
+    /// its id.
     ///
     /// # Panics
     ///
@@ -181,9 +183,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         followed_leader(&metrics)
     }
 
-    /// Waits until every request has completed, there is a leader, and all members have applied the same log. Asserts
-    /// that this stays so for three seconds, [compares the replicas](Self::compare_replicas), and returns the members.
-    /// No client may write meanwhile.
+    /// Waits until every request has completed, there is a leader, and all members have applied the same log.
+    /// Asserts that this stays so for three seconds, [compares the replicas](Self::compare_replicas), and
+    /// returns the members. No client may write meanwhile.
     ///
     /// # Panics
     ///
@@ -209,7 +211,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             if found.0.iter().all(|id| self.metrics(*id).term == found.1) {
                 // A forwarded write may still be in the transport after it has ended as `Unknown`.
                 let has_late_write = found.0.iter().map(forwarded).ne(forwarded_before);
-                // Log time follows a majority whose clocks run faster than the leader's, and each jump is an entry.
+                // Log time follows a majority whose clocks run faster than the leader's, and each jump is an
+                // entry.
                 let skews = skew_before.zip(self.leader_skew_ms());
                 let has_jumped = skews.is_some_and(|(before, after)| after + JUMP_MS_MIN <= before);
                 if (has_late_write || has_jumped) && self.world().elapsed() < deadline {
@@ -243,7 +246,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         Some(C::election_priority(leader.id, leader.membership.membership.node(leader.id)?))
     }
 
-    /// The members, term and last entry, if all members follow one leader and have committed and applied its whole log.
+    /// The members, term and last entry, if all members follow one leader and have committed and applied its
+    /// whole log.
     fn members_if_equal(&self) -> Option<(Vec<u64>, Term, LogId)> {
         let running = self.running();
         let leader = running.iter().map(|id| self.metrics(*id)).find(|metrics| {

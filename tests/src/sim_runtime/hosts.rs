@@ -21,8 +21,8 @@ use crate::store_faults::StoreFaults;
 /// The polling interval of [`SimHosts::until`], in virtual time.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Hosts in a [`Sim`], each with its own clock and disks, and the network between them. Clones are cheap and share the
-/// hosts.
+/// Hosts in a [`Sim`], each with its own clock and disks, and the network between them. Clones are cheap and
+/// share the hosts.
 ///
 /// Each runs a [`Host`](openconsensus::Host) with nodes of many groups, over an application's own stores:
 ///
@@ -56,13 +56,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// for_seeds("cargo test groups_survive", 1, |sim| sim.run(groups_survive(sim)));
 /// ```
 ///
-/// A killed host keeps its completed writes, and none, part or all of the write in flight. [`check`](Self::check) reports
-/// two leaders in one term of a group, a term, commit index or state that regresses, replicas that differ in their
-/// applied entries or responses, and stores that are opened or deleted while in use, or still open after a shutdown.
+/// A killed host keeps its completed writes, and none, part or all of the write in flight.
+/// [`check`](Self::check) reports two leaders in one term of a group, a term, commit index or state that
+/// regresses, replicas that differ in their applied entries or responses, and stores that are opened or
+/// deleted while in use, or still open after a shutdown.
 ///
-/// `S` is the handle through which a test reads a host's stores. Here it is your [`Groups`](openconsensus::Groups). In
-/// a [`SimCluster`](super::SimCluster), where each host runs a single node without a `Host`, it is the application's
-/// reader.
+/// `S` is the handle through which a test reads a host's stores. Here it is your
+/// [`Groups`](openconsensus::Groups). In a [`SimCluster`](super::SimCluster), where each host runs a single
+/// node without a `Host`, it is the application's reader.
 pub struct SimHosts<C: TypeConfig<NodeId = u64>, S> {
     pub(super) shared: Arc<Shared<C, S>>,
 }
@@ -148,7 +149,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         assert!(runs, "host {id} was killed while it started");
     }
 
-    /// Like [`start`](Self::start), but returns the error. Returns `Ok(false)` if the host was killed while starting.
+    /// Like [`start`](Self::start), but returns the error. Returns `Ok(false)` if the host was killed while
+    /// starting.
     ///
     /// # Errors
     ///
@@ -255,8 +257,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.slot(id, |slot| slot.is_stopping = false);
     }
 
-    /// Kills host `id`, even while it is starting. A write in flight reaches the disk completely, as a prefix of its
-    /// entries, or not at all.
+    /// Kills host `id`, even while it is starting. A write in flight reaches the disk completely, as a prefix
+    /// of its entries, or not at all.
     pub fn kill(&self, id: u64) {
         self.shared.world.note(format_args!("n{id} is killed"));
         if let Some(starting) = self.slot(id, |slot| slot.starting.clone()) {
@@ -425,8 +427,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     ///
     /// # Panics
     ///
-    /// With all violations, such as two leaders in one term, a commit index that regressed, nodes that applied
-    /// different entries or computed different responses, or a node that panicked or stopped without an injected fault.
+    /// With all violations, such as two leaders in one term, a commit index that regressed, nodes that
+    /// applied different entries or computed different responses, or a node that panicked or stopped without
+    /// an injected fault.
     pub fn check(&self) {
         let mut violations = lock(&self.shared.violations).clone();
         let groups = lock(&self.shared.groups).clone();

@@ -129,7 +129,8 @@ pub(super) async fn run(busy: &Group, site: &Site) -> (BTreeSet<&'static str>, O
         world.let_pass(TICK).await;
     }
     if let Some(idle) = &mut idle {
-        // Some faults show only under load, so the idle group gets the whole recovery time from its first call.
+        // Some faults show only under load, so the idle group gets the whole recovery time from its first
+        // call.
         let end = world.elapsed() + idle.recovery_max + 2 * TICK;
         while !idle.probes.has_written() && world.elapsed() <= end || idle.is_overdue() {
             idle.tick(&faults, true);

@@ -72,7 +72,8 @@ impl<C: TypeConfig<NodeId = u64>> Logs<C> {
             .collect()
     }
 
-    /// Whether a quorum has appended a membership that removes `node`, as it must have before that is committed.
+    /// Whether a quorum has appended a membership that removes `node`, as it must have before that is
+    /// committed.
     pub(super) fn has_replicated_removal(&self, node: u64) -> bool {
         let observed = self.lock();
         observed.memberships.iter().any(|(log_id, membership)| {
@@ -100,8 +101,8 @@ impl<C: TypeConfig> LogHistory<C> {
 }
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimGroup<C, S> {
-    /// Kills node `id` and restarts it with an empty disk, or with a copy of that of `other`. Does nothing if the
-    /// cluster could not survive the loss. An even id returns if it can, and the others are replaced.
+    /// Kills node `id` and restarts it with an empty disk, or with a copy of that of `other`. Does nothing if
+    /// the cluster could not survive the loss. An even id returns if it can, and the others are replaced.
     pub(super) fn lose_disk(&self, id: u64, other: Option<u64>) {
         let memberships = self.memberships();
         if !memberships.iter().all(|membership| self.keeps_state_without(id, membership)) {
@@ -120,8 +121,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         {
             return;
         }
-        // Skip an old copy of this node's own store: its id would match, so the lost votes and entries would go
-        // undetected.
+        // Skip an old copy of this node's own store: its id would match, so the lost votes and entries would
+        // go undetected.
         let was_own =
             |store| observed.memberships.values().any(|membership| membership.store(id) == Some(store));
         let other = other.filter(|other| !was_own(observed.store_of(*other)));
@@ -143,8 +144,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         });
     }
 
-    /// A quorum with a witness may lack the state. So beside one, a disk is lost only if it is the first, and if another full voter has
-    /// all of its entries.
+    /// A quorum with a witness may lack the state. So beside one, a disk is lost only if it is the first, and
+    /// if another full voter has all of its entries.
     fn keeps_state_without(&self, id: u64, membership: &Membership<C>) -> bool {
         if !membership.nodes().keys().any(|id| membership.is_witness(*id)) {
             return true;
@@ -178,7 +179,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.observed.logs.memberships(&self.observed.oracle)
     }
 
-    /// Acts as an operator: replaces each member that the leader reports as having lost its data, under a new id.
+    /// Acts as an operator: replaces each member that the leader reports as having lost its data, under a new
+    /// id.
     async fn replace_members(self) {
         let mut random = self.world().generator();
         while self.has_lost_disks() {

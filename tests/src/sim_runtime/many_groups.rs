@@ -38,10 +38,11 @@ where
     G::Log: MaybeSync,
     G::StateMachine: MaybeSync,
 {
-    /// Starts the hosts in `addresses`. `open` returns the stores of a host and is called at every start, so it must
-    /// return the same storage for the same host each time.
+    /// Starts the hosts in `addresses`. `open` returns the stores of a host and is called at every start, so
+    /// it must return the same storage for the same host each time.
     ///
-    /// Production stores work unchanged if they stay on the polling thread and use no system clock or randomness.
+    /// Production stores work unchanged if they stay on the polling thread and use no system clock or
+    /// randomness.
     pub async fn start_all(
         sim: &Sim,
         options: SimOptions,
@@ -101,8 +102,8 @@ where
         lock(&self.shared.groups).remove(&group);
     }
 
-    /// Asserts that every group applies a write within [`soon`](Self::soon). This must hold shortly after a repair, and
-    /// also right after a host dies, which quiesced groups have to detect.
+    /// Asserts that every group applies a write within [`soon`](Self::soon). This must hold shortly after a
+    /// repair, and also right after a host dies, which quiesced groups have to detect.
     ///
     /// # Panics
     ///
@@ -142,8 +143,9 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
     pub async fn rest(&self) {
         let is_quiesced = |group: SimGroup<C, S>| {
             let mut nodes = group.nodes().into_iter().map(|node| node.raft.metrics().latest());
-            // A removed node only waits for its stores to be deleted. So does an empty one, whose addition ended after its invitation.
-            // One whose addition was discarded keeps asking the members, because the addition may be repeated.
+            // A removed node only waits for its stores to be deleted. So does an empty one, whose addition
+            // ended after its invitation. One whose addition was discarded keeps asking the members, because
+            // the addition may be repeated.
             let members = group.find_leader().map(|id| group.metrics(id).membership.membership.clone());
             let is_unlisted = |id| members.as_ref().is_some_and(|members| !members.is_member(id));
             nodes.all(|node| {
@@ -155,8 +157,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.until(RECOVERY_MAX, "all groups to quiesce", all_quiesced).await;
     }
 
-    /// The failover bound: two election timeouts, plus network and disk latency. A group must serve writes again within
-    /// this time after its leader, or the leader's host, has died.
+    /// The failover bound: two election timeouts, plus network and disk latency. A group must serve writes
+    /// again within this time after its leader, or the leader's host, has died.
     pub fn soon(&self) -> Duration {
         let options = &self.shared.options;
         let hop_latency =
@@ -182,7 +184,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         }
     }
 
-    /// Reopens the nodes on host `id` that have failed or could not be opened. Returns whether there were any.
+    /// Reopens the nodes on host `id` that have failed or could not be opened. Returns whether there were
+    /// any.
     pub(super) fn reopen(&self, id: u64, host: &Host<C>) -> bool {
         let mut is_any = false;
         for group in self.groups() {

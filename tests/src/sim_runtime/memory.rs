@@ -9,8 +9,8 @@ use openconsensus::{Config, RaftMetrics, TypeConfig};
 /// Names the node and the first queue that exceeds its bound.
 pub fn check_memory<C: TypeConfig>(metrics: &RaftMetrics<C>, limits: &Config) -> Result<(), String> {
     let queues = &metrics.queues;
-    // A single command is always admitted, whatever its size. Entries received as a follower were bounded by the
-    // in-flight limit.
+    // A single command is always admitted, whatever its size. Entries received as a follower were bounded by
+    // the in-flight limit.
     let largest = limits.command_bytes_max + 256;
     let append = limits.tuning.append_bytes_max.max(largest);
     let admitted = limits.uncommitted_bytes_max.max(largest);

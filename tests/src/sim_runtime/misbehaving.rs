@@ -17,8 +17,8 @@ use super::oracle::{any_session_key, session_key};
 /// The maximum number of futures that are kept without being polled.
 const KEPT_MAX: usize = 20;
 
-/// Clients that poll a future once and then keep it, ignore the responses of a write stream, cancel and repeat
-/// calls, and wait only for a commit. Dropping this value stops them.
+/// Clients that poll a future once and then keep it, ignore the responses of a write stream, cancel and
+/// repeat calls, and wait only for a commit. Dropping this value stops them.
 #[derive(Debug)]
 pub(super) struct MisbehavingClients {
     is_stopped: Arc<AtomicBool>,

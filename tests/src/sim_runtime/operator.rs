@@ -26,12 +26,13 @@ const DRAINS_MAX: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// Drains hosts, adds learners, and stops, reopens and removes nodes, for `duration` of virtual time. Each call is cancelled at a
-    /// random point and repeated, also concurrently, after a timeout, and after a crash of its host. Run it together with
-    /// [`disturb`](Self::disturb), then [`repair`](Self::repair).
+    /// Drains hosts, adds learners, and stops, reopens and removes nodes, for `duration` of virtual time.
+    /// Each call is cancelled at a random point and repeated, also concurrently, after a timeout, and after a
+    /// crash of its host. Run it together with [`disturb`](Self::disturb), then [`repair`](Self::repair).
     ///
-    /// From now on, [`check`](Self::check) also reports a replica that is deleted before its removal is committed, and a drain that
-    /// turns a replacement into a removal. Delete whole groups only with [`end`](Self::end).
+    /// From now on, [`check`](Self::check) also reports a replica that is deleted before its removal is
+    /// committed, and a drain that turns a replacement into a removal. Delete whole groups only with
+    /// [`end`](Self::end).
     pub async fn operate(&self, duration: Duration) {
         self.shared.repeats_shutdowns.store(true, Ordering::SeqCst);
         self.groups().iter().for_each(|group| group.observed.is_operated.store(true, Ordering::SeqCst));
@@ -50,7 +51,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
         self.groups().iter().for_each(SimGroup::check_replacements);
     }
 
-    /// Makes one kind of call on host `id`. If the host crashes meanwhile, it repeats the call after the restart.
+    /// Makes one kind of call on host `id`. If the host crashes meanwhile, it repeats the call after the
+    /// restart.
     async fn operate_host(&self, id: u64) {
         let (world, groups) = (self.world(), self.groups());
         let group = groups.get(world.random() as usize % groups.len().max(1));

@@ -23,8 +23,8 @@ pub struct SimOptions {
 }
 
 impl Default for SimOptions {
-    /// A reliable network and disks, each with up to 2 ms of latency, and skewed clocks. The limits are small, so that
-    /// snapshots, purges and catch-up are frequent.
+    /// A reliable network and disks, each with up to 2 ms of latency, and skewed clocks. The limits are
+    /// small, so that snapshots, purges and catch-up are frequent.
     fn default() -> Self {
         let config = Config {
             snapshot_policy: SnapshotPolicy::Fixed,

@@ -1,9 +1,11 @@
 //! `Oracle`: checks the safety of one simulated group, from what an application can observe.
 //!
-//! - Metrics and leadership events: one leader per term, no regressing term or index, queues within their limits.
-//! - State machines: every node applies the same entry at each index, with the same response, and log time never
-//!   decreases.
-//! - Clients: a command is applied once for each acknowledged attempt, and at most once more for each unknown outcome.
+//! - Metrics and leadership events: one leader per term, no regressing term or index, queues within their
+//!   limits.
+//! - State machines: every node applies the same entry at each index, with the same response, and log time
+//!   never decreases.
+//! - Clients: a command is applied once for each acknowledged attempt, and at most once more for each unknown
+//!   outcome.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
@@ -189,15 +191,16 @@ impl Oracle {
         known.is_tracked = true;
     }
 
-    /// Records that an attempt was acknowledged at its commit. It stays open, because it may not be applied yet.
+    /// Records that an attempt was acknowledged at its commit. It stays open, because it may not be applied
+    /// yet.
     pub(super) fn record_commit(&self, log_id: LogId, command: String) {
         let mut observed = self.lock();
         observed.committed.push((log_id, command));
         observed.compare_committed();
     }
 
-    /// Records the result of an attempt. A success must match an application, and a definite failure can no longer
-    /// account for one.
+    /// Records the result of an attempt. A success must match an application, and a definite failure can no
+    /// longer account for one.
     pub(super) fn record_outcome<C: TypeConfig>(
         &self,
         command: &str,
@@ -319,7 +322,8 @@ impl Observed {
         self.violations.push(violation);
     }
 
-    /// Checks that a command was applied at least once per acknowledgement, and at most once more per unknown outcome.
+    /// Checks that a command was applied at least once per acknowledgement, and at most once more per unknown
+    /// outcome.
     fn check_command(&mut self, command: &str) {
         let known = self.commands.get(command).filter(|known| known.is_tracked);
         let Some(Command { applied, acknowledged, open, .. }) = known else { return };

@@ -9,8 +9,8 @@ use super::hosts::SimHosts;
 use super::program::Process;
 
 impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> SimHosts<C, S> {
-    /// Heals all links and disks, and resumes or restarts every host and failed node. Members that have lost their
-    /// disks may still await replacement when this returns.
+    /// Heals all links and disks, and resumes or restarts every host and failed node. Members that have lost
+    /// their disks may still await replacement when this returns.
     pub async fn repair(&self) {
         self.world().note(format_args!("everything is repaired"));
         self.network().heal();
@@ -77,8 +77,8 @@ impl<C: TypeConfig<NodeId = u64>, S: Clone + MaybeSend + MaybeSync + 'static> Si
             return;
         }
         self.repair_disks(id);
-        // `try_start` records unexpected errors. After an injected one, a later fault or the repair starts the host
-        // again.
+        // `try_start` records unexpected errors. After an injected one, a later fault or the repair starts
+        // the host again.
         let _ = self.try_start(id).await;
     }
 }

@@ -20,8 +20,9 @@ const DEFAULT_DEADLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A simulation: processes that run on one thread, in virtual time, in an order that a seed chooses.
 ///
-/// A seed reproduces a run exactly if the program takes time and randomness only from its [`SimRuntime`], stays on the
-/// thread, and does not depend on hash map order. Compare two runs by [`trace_hash`](Self::trace_hash).
+/// A seed reproduces a run exactly if the program takes time and randomness only from its [`SimRuntime`],
+/// stays on the thread, and does not depend on hash map order. Compare two runs by
+/// [`trace_hash`](Self::trace_hash).
 ///
 /// Dropping it ends every task.
 pub struct Sim {
@@ -29,10 +30,11 @@ pub struct Sim {
     deadlock_timeout: Duration,
 }
 
-/// The runtime of one process in a [`Sim`]: its tasks and its clock. A clone is another handle to the same process.
+/// The runtime of one process in a [`Sim`]: its tasks and its clock. A clone is another handle to the same
+/// process.
 ///
-/// The seed chooses which ready task runs next. When none is ready, time jumps to the next timer. Other threads may
-/// wake tasks, but that makes the run nondeterministic.
+/// The seed chooses which ready task runs next. When none is ready, time jumps to the next timer. Other
+/// threads may wake tasks, but that makes the run nondeterministic.
 #[derive(Clone)]
 pub struct SimRuntime {
     executor: Arc<Executor>,
@@ -56,11 +58,11 @@ impl Sim {
         Self { world, deadlock_timeout: DEFAULT_DEADLOCK_TIMEOUT }
     }
 
-    /// Sets how long, in real time, [`run`](Self::run) waits for another thread to wake a task before it reports a
-    /// deadlock. Default 500 ms.
+    /// Sets how long, in real time, [`run`](Self::run) waits for another thread to wake a task before it
+    /// reports a deadlock. Default 500 ms.
     ///
-    /// Raise it if tasks wait for threads, as in [`check_runtime`](crate::conformance::check_runtime): a busy machine can
-    /// delay a thread for longer.
+    /// Raise it if tasks wait for threads, as in [`check_runtime`](crate::conformance::check_runtime): a busy
+    /// machine can delay a thread for longer.
     #[must_use]
     pub fn with_deadlock_timeout(mut self, timeout: Duration) -> Self {
         self.deadlock_timeout = timeout;
@@ -72,8 +74,8 @@ impl Sim {
         self.world.executor.seed
     }
 
-    /// The runtime for everything outside the nodes, such as clients, networks, disks and fault injection. It has an
-    /// exact clock and is never killed.
+    /// The runtime for everything outside the nodes, such as clients, networks, disks and fault injection. It
+    /// has an exact clock and is never killed.
     pub fn world(&self) -> SimRuntime {
         self.world.clone()
     }
@@ -82,8 +84,8 @@ impl Sim {
     ///
     /// # Panics
     ///
-    /// If `main` or a task panics, on a deadlock, or on a livelock in which tasks wake each other without time
-    /// advancing.
+    /// If `main` or a task panics, on a deadlock, or on a livelock in which tasks wake each other without
+    /// time advancing.
     pub fn run<T>(&self, main: impl Future<Output = T>) -> T {
         self.world.executor.run(main, self.deadlock_timeout)
     }
@@ -145,7 +147,8 @@ impl SimRuntime {
         self.executor.is_killed(self.process)
     }
 
-    /// Stops polling the process's tasks until [`resume`](Self::resume), like `SIGSTOP`. Its clock keeps running.
+    /// Stops polling the process's tasks until [`resume`](Self::resume), like `SIGSTOP`. Its clock keeps
+    /// running.
     pub fn pause(&self) {
         self.executor.pause(self.process);
     }
@@ -197,7 +200,8 @@ impl SimRuntime {
         self.executor.elapsed()
     }
 
-    /// A reader of [`elapsed`](Self::elapsed), to use as the clock of a [`Recorder`](crate::linearizability::Recorder).
+    /// A reader of [`elapsed`](Self::elapsed), to use as the clock of a
+    /// [`Recorder`](crate::linearizability::Recorder).
     pub fn clock(&self) -> impl Fn() -> Duration + Send + Sync + 'static + use<> {
         self.executor.clock()
     }

@@ -40,14 +40,14 @@ pub struct SeedFailure {
 
 /// Runs `simulation` with the seeds `1..=seeds`. The first seed runs twice, to check determinism.
 ///
-/// The environment variable `SEEDS` overrides the number of seeds, `SEEDS_AFTER` is added to each, and `SEED` selects a
-/// single one. `SIM_TRACE=all` adds scheduler decisions to the trace of a failure. `repeat` is the command that runs this
-/// test, for the failure message.
+/// The environment variable `SEEDS` overrides the number of seeds, `SEEDS_AFTER` is added to each, and `SEED`
+/// selects a single one. `SIM_TRACE=all` adds scheduler decisions to the trace of a failure. `repeat` is the
+/// command that runs this test, for the failure message.
 ///
 /// # Panics
 ///
-/// After the last seed, if a simulation has panicked. The message lists each such seed with the command that reproduces
-/// it, and has the end of the first one's trace. Also if the two runs of the first seed differ.
+/// After the last seed, if a simulation has panicked. The message lists each such seed with the command that
+/// reproduces it, and has the end of the first one's trace. Also if the two runs of the first seed differ.
 pub fn for_seeds(repeat: &str, seeds: u64, simulation: impl Fn(&Sim)) {
     for_seeds_with_budget(repeat, seeds, &|sim| {
         simulation(sim);
@@ -134,8 +134,8 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 impl SeedFailure {
-    /// Formats the failure with the end of its trace and the command that reproduces it. Writes the whole trace to a
-    /// temporary file.
+    /// Formats the failure with the end of its trace and the command that reproduces it. Writes the whole
+    /// trace to a temporary file.
     pub fn describe(&self, repeat: &str) -> String {
         let Self { run, panic, trace } = self;
         let lines: Vec<&str> = trace.lines().collect();

@@ -14,9 +14,9 @@ use crate::linearizability::{History, KvAction, KvRequest, KvResponse, Recorder}
 /// How long the clients may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Clients of a simulated key-value group, which record a history for the linearizability checker. Each has one request
-/// in flight at a time: a put, delete or compare-and-set through the leader, or a read on any node. Half of the reads
-/// use leases.
+/// Clients of a simulated key-value group, which record a history for the linearizability checker. Each has
+/// one request in flight at a time: a put, delete or compare-and-set through the leader, or a read on any
+/// node. Half of the reads use leases.
 pub struct KvWorkload<S, C: TypeConfig<NodeId = u64> = Kv> {
     group: SimGroup<C, S>,
     recorder: Recorder<KvRequest, KvResponse>,

@@ -1,7 +1,7 @@
 //! Judges the recovery of one run from lasting faults: in time, late, or an outage.
 //!
-//! The oracles check the *bound* for one fault, 8 s by default, and report each *miss* of it here. The run then
-//! continues until the misses have ended.
+//! The oracles check the *bound* for one fault, 8 s by default, and report each *miss* of it here. The run
+//! then continues until the misses have ended.
 
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ impl Recovery {
         Self { bound, misses: None, delay: None }
     }
 
-    /// Records that `what` is overdue `now`, under `faults` that began at `onset`. Fails if that is an outage.
+    /// Records that `what` is overdue `now`, under `faults` that began at `onset`. Fails if that is an
+    /// outage.
     pub fn miss(
         &mut self,
         faults: FaultCount,

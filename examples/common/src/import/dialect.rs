@@ -135,7 +135,8 @@ pub(super) fn is_text(bytes: &[u8]) -> bool {
     str::from_utf8(bytes).is_ok() && !bytes.contains(&0)
 }
 
-/// Whether the cells give the text again. `csv` also accepts a quote that is not closed, or is closed within its cell.
+/// Whether the cells give the text again. `csv` also accepts a quote that is not closed, or is closed within
+/// its cell.
 fn is_written_as_read(record: &Record<'_>) -> bool {
     let rest = record.cells.iter().try_fold(record.text, |text, cell| {
         let rest = match text.strip_prefix(b"\"") {

@@ -45,8 +45,8 @@ impl Source {
         }
     }
 
-    /// Lets `inspect` read ahead, and consumes nothing. It gets all of a file. Of a pipe that does not end within the limits, it gets
-    /// the start, and then an error. Blocks.
+    /// Lets `inspect` read ahead, and consumes nothing. It gets all of a file. Of a pipe that does not end
+    /// within the limits, it gets the start, and then an error. Blocks.
     pub(super) fn look_ahead<T>(self, inspect: impl FnOnce(&mut dyn Read) -> T) -> io::Result<(T, Self)> {
         match self {
             Self::File(mut file) => {

@@ -1,4 +1,5 @@
-//! Writes batches concurrently. Two batches with a common key are never in flight together, so the last line for a key wins.
+//! Writes batches concurrently. Two batches with a common key are never in flight together, so the last line
+//! for a key wins.
 
 use std::collections::HashSet;
 

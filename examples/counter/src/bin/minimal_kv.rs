@@ -1,5 +1,5 @@
-//! One node of a minimal durable key-value store, which reads commands from standard input. Start three, in separate
-//! terminals:
+//! One node of a minimal durable key-value store, which reads commands from standard input. Start three, in
+//! separate terminals:
 //!
 //! ```text
 //! cargo run -p counter --bin minimal_kv -- 1 kv-data/1 1=127.0.0.1:7501,2=127.0.0.1:7502,3=127.0.0.1:7503
@@ -7,8 +7,8 @@
 //! cargo run -p counter --bin minimal_kv -- 3 kv-data/3 1=127.0.0.1:7501,2=127.0.0.1:7502,3=127.0.0.1:7503
 //! ```
 //!
-//! Then `put KEY VALUE`, `delete KEY`, `get KEY`, `list` and `status`; the end of the input stops the node. Kill any of
-//! them, and start it again.
+//! Then `put KEY VALUE`, `delete KEY`, `get KEY`, `list` and `status`; the end of the input stops the node.
+//! Kill any of them, and start it again.
 
 use std::collections::BTreeMap;
 
@@ -136,8 +136,8 @@ async fn begin(raft: Raft<Store>, nodes: BTreeMap<u64, String>) {
     }
 }
 
-/// Carries out a line of the input. The session repeats a change until there is an answer: also if the leader dies meanwhile, it
-/// happens once.
+/// Carries out a line of the input. The session repeats a change until there is an answer: also if the leader
+/// dies meanwhile, it happens once.
 async fn answer(
     raft: &Raft<Store>,
     session: &Session<Store>,

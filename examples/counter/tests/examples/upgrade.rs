@@ -176,8 +176,8 @@ fn a_member_that_cannot_decode_the_log_is_inactive_and_named_until_it_is_upgrade
     cluster.add_everywhere();
 }
 
-/// The archive has msgpack/1 entries, state and snapshot format 4, and session rows of formats 1 and 2. A `v2` node wrote it with
-/// `bootstrap`, `add 5`, `multiply 3`, `compact`, `add 6` and `multiply 2`.
+/// The archive has msgpack/1 entries, state and snapshot format 4, and session rows of formats 1 and 2. A
+/// `v2` node wrote it with `bootstrap`, `add 5`, `multiply 3`, `compact`, `add 6` and `multiply 2`.
 #[test]
 fn the_golden_messagepack_data_opens() {
     let mut cluster = Cluster::empty();

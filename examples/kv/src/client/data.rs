@@ -29,8 +29,8 @@ impl Client {
         self.apply_in_session(commands.into_iter().map(proto::Command::from).collect(), false).await
     }
 
-    /// Like [`apply`](Self::apply), but the leader rejects the command instead of queueing it when it is at its limit.
-    /// An accepted command is awaited as usual.
+    /// Like [`apply`](Self::apply), but the leader rejects the command instead of queueing it when it is at
+    /// its limit. An accepted command is awaited as usual.
     ///
     /// # Errors
     ///
@@ -114,8 +114,8 @@ impl Client {
         Ok(response.value)
     }
 
-    /// Reads up to `limit` pairs (0 for no limit) from `start` up to, but excluding, `end`, linearizably and in key
-    /// order. Holds all of them in memory; see [`scan_pages`](Self::scan_pages).
+    /// Reads up to `limit` pairs (0 for no limit) from `start` up to, but excluding, `end`, linearizably and
+    /// in key order. Holds all of them in memory; see [`scan_pages`](Self::scan_pages).
     ///
     /// # Errors
     ///
@@ -134,8 +134,8 @@ impl Client {
         Ok(items)
     }
 
-    /// Like [`scan`](Self::scan), but page by page. Opening the scan is retried like any read. A later connection
-    /// failure ends it, because another node could not continue from the same point-in-time view.
+    /// Like [`scan`](Self::scan), but page by page. Opening the scan is retried like any read. A later
+    /// connection failure ends it, because another node could not continue from the same point-in-time view.
     ///
     /// # Errors
     ///
@@ -166,7 +166,8 @@ impl Client {
         self.scan_at(Target::Only(endpoint), range, proto::Consistency::Linearizable).await
     }
 
-    /// Like [`scan_pages`](Self::scan_pages), but reads the local state of the node at `endpoint`, which may be stale.
+    /// Like [`scan_pages`](Self::scan_pages), but reads the local state of the node at `endpoint`, which may
+    /// be stale.
     ///
     /// # Errors
     ///

@@ -17,13 +17,14 @@ pub struct Watcher<'a> {
 }
 
 impl Client {
-    /// Watches the keys from `start` up to, but excluding, `end`. Yields every change after the entry `after` once and in
-    /// order, also across failovers. Without `after`, it starts from the state at the first call of
-    /// [`next`](Watcher::next).
+    /// Watches the keys from `start` up to, but excluding, `end`. Yields every change after the entry `after`
+    /// once and in order, also across failovers. Without `after`, it starts from the state at the first call
+    /// of [`next`](Watcher::next).
     ///
-    /// An index is valid in one cluster only. To resume in another process, store [`cluster_id`](Connection::cluster_id) with
-    /// it, and use [`with_cluster_id`](Self::with_cluster_id). Without that, a restored or recovered cluster refuses an index
-    /// below the first that this client has returned.
+    /// An index is valid in one cluster only. To resume in another process, store
+    /// [`cluster_id`](Connection::cluster_id) with it, and use [`with_cluster_id`](Self::with_cluster_id).
+    /// Without that, a restored or recovered cluster refuses an index below the first that this client has
+    /// returned.
     pub fn watch(&self, start: &str, end: Option<&str>, after: Option<u64>) -> Watcher<'_> {
         let request =
             WatchRequest { start: start.to_owned(), end: end.map(str::to_owned), ..Default::default() };
@@ -49,8 +50,9 @@ impl Watcher<'_> {
     ///
     /// # Errors
     ///
-    /// `Unavailable` if no node responds in time, or none retains changes that old: read the keys and watch from there.
-    /// Also if no reachable node can confirm with a quorum that it is current. `Refused` after a restore or recovery.
+    /// `Unavailable` if no node responds in time, or none retains changes that old: read the keys and watch
+    /// from there. Also if no reachable node can confirm with a quorum that it is current. `Refused` after a
+    /// restore or recovery.
     pub async fn next(&mut self) -> Result<ChangedEntry, ClientError> {
         self.feed.next().await
     }

@@ -10,8 +10,8 @@ use tonic::Status;
 use super::{Client, ClientError, Command, Response, generated};
 use crate::proto::{self, ApplyRequest, ApplyResponse};
 
-/// Batches the commands of concurrent callers on one stream to the leader, which amortizes the cost of a request. A
-/// single sequential caller gains nothing over [`Client`].
+/// Batches the commands of concurrent callers on one stream to the leader, which amortizes the cost of a
+/// request. A single sequential caller gains nothing over [`Client`].
 ///
 /// Each command is a separate write with its own outcome. Clones share the stream. Needs a tokio runtime.
 #[derive(Clone, Debug)]

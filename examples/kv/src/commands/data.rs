@@ -89,7 +89,8 @@ struct FreshnessArgs {
     /// Accept a value that is stale by at most this many seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     within: Option<Duration>,
-    /// Read locally once the node has applied this position or log index, as from `kv watch`. A restored or recovered cluster needs a position
+    /// Read locally once the node has applied this position or log index, as from `kv watch`. A restored or
+    /// recovered cluster needs a position
     #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
     entry: Option<Position>,
 }

@@ -21,7 +21,8 @@ pub struct WatchArgs {
     key: Option<String>,
     #[command(flatten)]
     range: RangeArgs,
-    /// Start after this position or log index instead of now. A restored or recovered cluster needs a position. Nodes retain 32 MiB of changes
+    /// Start after this position or log index instead of now. A restored or recovered cluster needs a
+    /// position. Nodes retain 32 MiB of changes
     #[arg(long, value_name = "INDEX[@CLUSTER_ID]")]
     after: Option<Position>,
     /// Print positions, which is the default

@@ -74,8 +74,8 @@ impl Changes<'_> {
         Ok(attempts)
     }
 
-    /// Sends `request` until the leader's status satisfies `is_done`. After an error it checks the status before
-    /// retrying, because the request may have taken effect.
+    /// Sends `request` until the leader's status satisfies `is_done`. After an error it checks the status
+    /// before retrying, because the request may have taken effect.
     async fn retry_until(
         &mut self,
         what: &str,

@@ -21,8 +21,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The status of each node that responded.
 pub(super) type Statuses = BTreeMap<u64, NodeStatus>;
 
-/// Frequent snapshots, so that the log is purged and a new node needs a snapshot. Small log segments, so that the nodes
-/// fit on any disk.
+/// Frequent snapshots, so that the log is purged and a new node needs a snapshot. Small log segments, so that
+/// the nodes fit on any disk.
 const LIMITS: [&str; 8] = [
     "--snapshot-after",
     "20000",
@@ -195,7 +195,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until all running nodes follow one leader, which is in contact with all of them. Returns that leader.
+    /// Waits until all running nodes follow one leader, which is in contact with all of them. Returns that
+    /// leader.
     pub(super) async fn wait_healthy(&mut self, what: &str, timeout: Duration) -> Result<NodeStatus> {
         let running = self.running();
         self.wait_until(what, timeout, |statuses| healthy_leader(&running, statuses).cloned()).await

@@ -93,8 +93,8 @@ impl Import {
         }
     }
 
-    /// Imports the remaining lines and returns the figures. `first` is the number of lines imported before the first
-    /// kill, and the time that they took.
+    /// Imports the remaining lines and returns the figures. `first` is the number of lines imported before
+    /// the first kill, and the time that they took.
     pub(super) async fn finish(mut self, first: (usize, Duration)) -> Result<ImportFigures> {
         self.allow(self.lines);
         self.wait_for_line(self.lines, BATCH_TIMEOUT * 2).await?;

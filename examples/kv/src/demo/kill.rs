@@ -87,8 +87,8 @@ pub(super) async fn kill_leader(
     })
 }
 
-/// Waits until node `id` has applied the current commit index and the cluster is healthy. Then lets clients read from
-/// it.
+/// Waits until node `id` has applied the current commit index and the cluster is healthy. Then lets clients
+/// read from it.
 pub(super) async fn wait_caught_up(cluster: &mut Cluster, id: u64, timeout: Duration) -> Result<()> {
     let running = cluster.running();
     let mut target = None;

@@ -21,8 +21,8 @@ const SLOTS: usize = 64;
 /// How often the operation count is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time limit of an operation, including retries. A write that times out has an unknown outcome and fails the demo,
-/// so the limit far exceeds a failover on a busy machine.
+/// The time limit of an operation, including retries. A write that times out has an unknown outcome and fails
+/// the demo, so the limit far exceeds a failover on a busy machine.
 const OPERATION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The time limit of a read from a specific node, which may be down.

@@ -16,7 +16,8 @@ const SAMPLE_KEYS: usize = 300;
 /// Maximum concurrent point reads.
 const SAMPLE_CONCURRENCY: usize = 16;
 
-/// Compares each node with the expected state, and the nodes' checksums with each other. All writers must have stopped.
+/// Compares each node with the expected state, and the nodes' checksums with each other. All writers must
+/// have stopped.
 pub(super) async fn verify(
     cluster: &mut Cluster,
     expected: Expected<'_>,
@@ -67,7 +68,8 @@ async fn wait_for_checksums(cluster: &mut Cluster, timeout: Duration) -> Result<
             let taken = client.checksum(cluster.address(node)?).await?;
             checksums.push(Checksum { node, applied: taken.applied_index, checksum: taken.checksum });
         }
-        // An election between the calls appends an entry. Checksums at different indexes are not comparable, so retry.
+        // An election between the calls appends an entry. Checksums at different indexes are not comparable,
+        // so retry.
         let is_same_entry = checksums.array_windows().all(|[a, b]| a.applied == b.applied);
         if is_same_entry || Instant::now() >= deadline {
             return Ok(checksums);

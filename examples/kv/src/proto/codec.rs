@@ -1,13 +1,13 @@
-//! The codec of the client protocol. It rejects a request with too many operations before decoding it, because decoding
-//! alone would delay other clients.
+//! The codec of the client protocol. It rejects a request with too many operations before decoding it,
+//! because decoding alone would delay other clients.
 
 use openconsensus_service::unstable::grpc::{self, Limit, embedded_messages as parts};
 use tonic::Status;
 
 use super::ApplyRequest;
 
-/// Maximum operations in one request, counting each command of a batch. Applying that many blocks a node's state
-/// machine for tens of milliseconds.
+/// Maximum operations in one request, counting each command of a batch. Applying that many blocks a node's
+/// state machine for tens of milliseconds.
 pub const OPERATIONS_MAX: usize = 10_000;
 
 /// The codec of the generated client and server.

@@ -1,4 +1,5 @@
-//! Opens the stores in a node's data directory: detects the log store, and checks that log and state belong together.
+//! Opens the stores in a node's data directory: detects the log store, and checks that log and state belong
+//! together.
 
 use std::io;
 use std::ops::Range;
@@ -149,8 +150,8 @@ impl Store for KvStore {
     }
 }
 
-/// Opens the stores in `data_dir`, or creates them if there are none. Never creates an empty log for an existing state
-/// machine.
+/// Opens the stores in `data_dir`, or creates them if there are none. Never creates an empty log for an
+/// existing state machine.
 ///
 /// # Errors
 ///

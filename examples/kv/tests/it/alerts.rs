@@ -1,5 +1,5 @@
-//! Causes each alert of `alerts.yml` on a real cluster, and has `promtool` evaluate the rule on the scraped samples.
-//! `alerts.test.yml` covers thresholds and durations.
+//! Causes each alert of `alerts.yml` on a real cluster, and has `promtool` evaluate the rule on the scraped
+//! samples. `alerts.test.yml` covers thresholds and durations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -487,7 +487,8 @@ fn start_single(mut cluster: Cluster, script: Option<&str>, extra: &[&str]) -> C
     cluster
 }
 
-/// Returns environment variables that make a process's wall clock jump forward by an hour once the file `leap` exists.
+/// Returns environment variables that make a process's wall clock jump forward by an hour once the file
+/// `leap` exists.
 fn clock_jump_env(directory: &Path, leap: &Path) -> String {
     let text = r#"
         #define _GNU_SOURCE

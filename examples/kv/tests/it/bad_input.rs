@@ -91,8 +91,8 @@ fn corrupt_data_file_is_rejected_and_cluster_stays_available() {
     assert_eq!(cluster.nodes[victim].kv(&["get", "meanwhile"]).ok(), "yes\n");
 }
 
-/// The error must advise replacing this node. Advice to start with empty stores could make an operator wipe a healthy
-/// one.
+/// The error must advise replacing this node. Advice to start with empty stores could make an operator wipe a
+/// healthy one.
 #[test]
 fn wiped_bootstrap_node_does_not_create_second_cluster() {
     let mut cluster = Cluster::start(3, &[]);
@@ -146,8 +146,8 @@ fn node_of_another_cluster_is_rejected() {
     cluster.kv(&["put", "k", "v"]).ok();
 }
 
-/// The node at the address is running under another id, so the error must report the mismatch and not advise starting a
-/// node.
+/// The node at the address is running under another id, so the error must report the mismatch and not advise
+/// starting a node.
 #[test]
 #[ignore = "needs a long run"]
 fn member_add_reports_wrong_address() {
@@ -186,8 +186,8 @@ fn cluster_name_mismatch_blocks_bootstrap_until_corrected() {
     });
 }
 
-/// A member's address is changed to that of a node in another cluster. The status must not confuse that node with the
-/// member, or advise replacing the member, which is healthy.
+/// A member's address is changed to that of a node in another cluster. The status must not confuse that node
+/// with the member, or advise replacing the member, which is healthy.
 #[test]
 fn status_reports_wrong_member_address_until_corrected() {
     let (ours, other) = (Cluster::start(3, &[]), Cluster::start(3, &[]));
@@ -214,8 +214,9 @@ fn status_reports_wrong_member_address_until_corrected() {
     });
 }
 
-/// Both clusters have the default name and number their nodes from 1. The node that receives the foreign request must
-/// not mistake the sender for its own peer with that id, either when it responds or when it accepts the connection.
+/// Both clusters have the default name and number their nodes from 1. The node that receives the foreign
+/// request must not mistake the sender for its own peer with that id, either when it responds or when it
+/// accepts the connection.
 #[test]
 fn member_add_does_not_disrupt_cluster_with_same_name() {
     let (ours, mut other) = (Cluster::start_to_grow(&[]), Cluster::start(3, &[]));

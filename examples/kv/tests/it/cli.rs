@@ -215,7 +215,8 @@ fn adding_unreachable_node_fails_without_effect() {
     assert!(!cluster.kv(&["member", "list"]).ok().contains("learner"));
 }
 
-/// The failure is definite. An unknown outcome would make the operator check for a change that never happened.
+/// The failure is definite. An unknown outcome would make the operator check for a change that never
+/// happened.
 #[test]
 fn promoting_unreachable_node_fails_without_effect() {
     let cluster = Cluster::start_to_grow(&["--election-timeout-ms", "200"]);
@@ -387,8 +388,8 @@ fn the_benchmark_measures_writes_and_reads() {
     let report = cluster.kv(&args).json();
     let count = |kind: &str| report[kind]["count"].as_u64().unwrap();
     assert_eq!(count("writes") + count("reads"), 200, "{report}");
-    // Each client always has one request in flight, so the latencies sum to the run time multiplied by the number of
-    // clients.
+    // Each client always has one request in flight, so the latencies sum to the run time multiplied by the
+    // number of clients.
     let total_us: f64 = ["writes", "reads"]
         .map(|kind| report[kind]["count"].as_f64().unwrap() * report[kind]["mean_us"].as_f64().unwrap())
         .iter()

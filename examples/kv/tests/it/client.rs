@@ -70,8 +70,8 @@ async fn unknown_outcome_is_retried_with_same_sequence_number() {
     }
 }
 
-/// The first attempt may have been applied. If the client reported a definite failure, the caller could write a second
-/// time.
+/// The first attempt may have been applied. If the client reported a definite failure, the caller could write
+/// a second time.
 #[tokio::test]
 async fn rejected_retry_leaves_outcome_unknown() {
     for kind in [Kind::Refused, Kind::Busy, Kind::Failed] {

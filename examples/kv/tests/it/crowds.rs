@@ -1,4 +1,5 @@
-//! Abusive and slow clients against real clusters. The leader must keep its leadership and keep serving other clients.
+//! Abusive and slow clients against real clusters. The leader must keep its leadership and keep serving other
+//! clients.
 
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +25,8 @@ use tonic::transport::{Channel, Endpoint};
 use crate::nodes::scrape::{Scrape, metrics_address};
 use crate::nodes::{Cluster, Node, TIMEOUT, until};
 
-/// The election timeout in milliseconds, which `CROWDS_ELECTION_MS` overrides. The default is long, so that load from
-/// other tests does not cause an election that would be blamed on the clients.
+/// The election timeout in milliseconds, which `CROWDS_ELECTION_MS` overrides. The default is long, so that
+/// load from other tests does not cause an election that would be blamed on the clients.
 static ELECTION_MS: LazyLock<String> =
     LazyLock::new(|| std::env::var("CROWDS_ELECTION_MS").unwrap_or_else(|_| "5000".into()));
 
@@ -130,8 +131,8 @@ impl<'a> Leader<'a> {
         endpoint.initial_stream_window_size(1 << 16).connect().await.unwrap()
     }
 
-    /// Asserts that other clients are served, that the leader kept its term and its quorum contact throughout, and that
-    /// its peak memory is at most `bytes_max`.
+    /// Asserts that other clients are served, that the leader kept its term and its quorum contact
+    /// throughout, and that its peak memory is at most `bytes_max`.
     #[track_caller]
     fn assert_unaffected(&self, bytes_max: usize) {
         for number in 0..10 {
@@ -169,8 +170,8 @@ async fn send(mut channel: Channel, request: impl Stream<Item = Bytes> + Send + 
     Status::from_header_map(response.headers()).unwrap()
 }
 
-/// A scan holds a thread and a read transaction until its client has read it. Unread scans must be aborted, or they
-/// would make the state file grow with every write and could starve the leader.
+/// A scan holds a thread and a read transaction until its client has read it. Unread scans must be aborted,
+/// or they would make the state file grow with every write and could starve the leader.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
 async fn unread_scans_are_aborted_and_free_their_slots() {
@@ -209,8 +210,8 @@ async fn state_file_stops_growing_after_unread_scan_is_aborted() {
     let _unread = node.scan(ScanRequest::default()).await.unwrap().into_inner();
     let file = leader.node.dir.join("state.redb");
     let length = || std::fs::metadata(&file).unwrap().len();
-    // Overwritten pages can be reused only when no reader holds them. So write until a whole file's worth of data fits
-    // without growth.
+    // Overwritten pages can be reused only when no reader holds them. So write until a whole file's worth of
+    // data fits without growth.
     let (mut last, mut written) = (length(), 0);
     let deadline = Instant::now() + TIMEOUT;
     while written <= last {
@@ -225,8 +226,8 @@ async fn state_file_stops_growing_after_unread_scan_is_aborted() {
     }
 }
 
-/// A read transaction prevents the reuse of old pages, so even a scan that makes progress has a time limit. The error
-/// names the last key, so that the client can resume.
+/// A read transaction prevents the reuse of old pages, so even a scan that makes progress has a time limit.
+/// The error names the last key, so that the client can resume.
 #[tokio::test(flavor = "multi_thread")]
 async fn timed_out_scan_reports_last_key() {
     let cluster = Cluster::start(1, &single_args(&["--scan-seconds", "0.5"]));
@@ -247,8 +248,8 @@ async fn timed_out_scan_reports_last_key() {
     assert!(failure.text.starts_with(&expected), "{expected} is not in {failure:?}");
 }
 
-/// A client that reads no responses must not keep its share of the leader's write budget, which would stall the writes
-/// of all other clients.
+/// A client that reads no responses must not keep its share of the leader's write budget, which would stall
+/// the writes of all other clients.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
 async fn stalled_client_blocks_no_writes_and_is_disconnected() {
@@ -262,8 +263,8 @@ async fn stalled_client_blocks_no_writes_and_is_disconnected() {
             ..ApplyRequest::default()
         }
     };
-    // The first hundred requests create keys and get short responses. The rest overwrite them, so their responses carry
-    // the previous values.
+    // The first hundred requests create keys and get short responses. The rest overwrite them, so their
+    // responses carry the previous values.
     let requests = stream::iter((0..200).map(move |number| request(number % 100)));
     let mut node = KvClient::new(leader.channel().await).max_decoding_message_size(usize::MAX);
     let mut responses = node.apply_stream(requests).await.unwrap().into_inner();
@@ -319,7 +320,8 @@ async fn request_with_too_many_operations_is_rejected() {
     leader.assert_unaffected(MEMORY_MAX);
 }
 
-/// Idle connections must not use up the file descriptors, because the node stops if it cannot open a new log segment.
+/// Idle connections must not use up the file descriptors, because the node stops if it cannot open a new log
+/// segment.
 #[test]
 #[ignore = "needs a long run"]
 fn idle_connections_leave_file_descriptors_for_the_log() {
@@ -342,8 +344,8 @@ fn idle_connections_leave_file_descriptors_for_the_log() {
     drop(idle);
 }
 
-/// Some systems have a low soft limit, which the node raises. If the hard limit is too low as well, the node logs what
-/// to change.
+/// Some systems have a low soft limit, which the node raises. If the hard limit is too low as well, the node
+/// logs what to change.
 #[test]
 fn node_raises_its_open_file_limit() {
     let directory = tempfile::tempdir().unwrap();
@@ -360,8 +362,8 @@ fn node_raises_its_open_file_limit() {
     assert!(log.contains("clients can have 16 connections and not 1000: raise `ulimit -n`"), "{log}");
 }
 
-/// The node buffers the received part of each incomplete request. Without a limit, one connection could pin more than a
-/// gigabyte.
+/// The node buffers the received part of each incomplete request. Without a limit, one connection could pin
+/// more than a gigabyte.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run"]
 async fn incomplete_requests_stay_within_memory_budget() {

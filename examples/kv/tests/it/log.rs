@@ -1,5 +1,5 @@
-//! A node's Raft log on disk: the choice of store, `kv log`, and the handling of corruption, missing files and a full
-//! disk.
+//! A node's Raft log on disk: the choice of store, `kv log`, and the handling of corruption, missing files
+//! and a full disk.
 
 mod kills;
 
@@ -25,8 +25,8 @@ fn verify(node: &Node) -> CommandResult {
     kv(&["log", "verify", node.dir.to_str().unwrap()])
 }
 
-/// Returns the offsets of the frames that hold entries in the last segment. A frame's body starts 40 bytes after its
-/// offset.
+/// Returns the offsets of the frames that hold entries in the last segment. A frame's body starts 40 bytes
+/// after its offset.
 fn frames(node: &Node) -> Vec<u64> {
     let file = segments(node).pop().unwrap();
     let file = file.file_name().unwrap().to_str().unwrap();
@@ -94,7 +94,8 @@ fn new_node_has_a_wal_that_can_be_inspected() {
 #[test]
 fn log_survives_kill_and_torn_tail_is_reported_and_truncated() {
     let mut cluster = with_some_keys(&[]);
-    // Save the state from before the last write. After a kill, that write may or may not have reached the state file.
+    // Save the state from before the last write. After a kill, that write may or may not have reached the
+    // state file.
     assert!(cluster.nodes[0].terminate().success());
     let (state, before) = (cluster.nodes[0].dir.join("state.redb"), cluster.folder.path().join("before"));
     fs::copy(&state, &before).unwrap();

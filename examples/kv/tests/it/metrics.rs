@@ -121,7 +121,8 @@ fn health_reports_liveness_leader_and_read_availability() {
     until_health(&cluster.nodes[1], "503", r#"{"lives": true, "has_leader": false, "serves_reads": false}"#);
 }
 
-/// One violation for each rule of `promtool check metrics`. Every scrape in these tests is checked against those rules.
+/// One violation for each rule of `promtool check metrics`. Every scrape in these tests is checked against
+/// those rules.
 #[test]
 fn lint_catches_invalid_metric_names() {
     for (name, kind, label, message) in [
@@ -151,8 +152,8 @@ fn lint_catches_invalid_metric_names() {
     assert_eq!(lint("kv_write_seconds", "histogram", &["node", "le"]), None);
 }
 
-/// A node that restarts under its old id without its data passes a liveness check, so the status and the metrics must
-/// flag it.
+/// A node that restarts under its old id without its data passes a liveness check, so the status and the
+/// metrics must flag it.
 #[test]
 fn member_with_lost_data_appears_in_status_and_metrics() {
     let mut cluster = Cluster::start(3, &["--metrics", "127.0.0.1:0"]);

@@ -176,8 +176,8 @@ impl Node {
             let is_alone = extra[at] == "--init" && extra.get(at + 1).is_some_and(|list| !list.contains(','));
             self.is_alone.store(is_alone, Ordering::Relaxed);
         }
-        // Default to a long election timeout, so that a busy machine does not cause unintended elections. A single node has none,
-        // and would only prolong its start wait.
+        // Default to a long election timeout, so that a busy machine does not cause unintended elections. A
+        // single node has none, and would only prolong its start wait.
         if !extra.contains(&"--election-timeout-ms") && !self.is_alone.load(Ordering::Relaxed) {
             args.extend(["--election-timeout-ms", "2000"]);
         }
@@ -198,7 +198,8 @@ impl Node {
         self.spawn(command);
     }
 
-    /// Starts the only voter of a restored or recovered cluster. The usual election timeout would make its start wait last 8 s.
+    /// Starts the only voter of a restored or recovered cluster. The usual election timeout would make its
+    /// start wait last 8 s.
     #[track_caller]
     pub(crate) fn start_alone(&mut self) {
         self.start(&["--election-timeout-ms", "400"]);
@@ -239,7 +240,8 @@ impl Node {
     }
 
     fn command_with_ulimit(&self, limit: &str, extra: &[&str]) -> Command {
-        // With SIGXFSZ ignored, a write beyond the file size limit returns an error instead of killing the process.
+        // With SIGXFSZ ignored, a write beyond the file size limit returns an error instead of killing the
+        // process.
         self.command_in_shell(&format!("trap '' XFSZ; ulimit {limit}; exec \"$0\" \"$@\""), extra)
     }
 
@@ -395,7 +397,8 @@ impl Cluster {
         cluster
     }
 
-    /// Makes the first node campaign, to avoid waiting for an election timeout, and then writes the key `started`.
+    /// Makes the first node campaign, to avoid waiting for an election timeout, and then writes the key
+    /// `started`.
     #[track_caller]
     pub(crate) fn elect_first(&self) {
         // The campaign may fail because another node has already won.
@@ -444,8 +447,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the entry of node `id` in `kv status --json`. If the node is running, retries until the entry has its
-    /// status.
+    /// Returns the entry of node `id` in `kv status --json`. If the node is running, retries until the entry
+    /// has its status.
     #[track_caller]
     pub(crate) fn status_of(&self, id: u64) -> serde_json::Value {
         let is_running = self.nodes.iter().any(|node| node.id == id && node.process.is_started());

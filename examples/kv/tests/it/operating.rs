@@ -1,8 +1,8 @@
 //! The runbook: its commands do what it says, and its messages are those of the programs.
 //!
-//! A block marked `console` has commands, which begin with `$ `, and what they print. `…` stands for anything there, and one
-//! space for any white space. Each section of the runbook begins with the cluster that the first one has started, with
-//! pinned nodes and a pinned shell.
+//! A block marked `console` has commands, which begin with `$ `, and what they print. `…` stands for anything
+//! there, and one space for any white space. Each section of the runbook begins with the cluster that the
+//! first one has started, with pinned nodes and a pinned shell.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -373,7 +373,8 @@ fn fill(node: &Node) {
 /// With it, writes to the same keys fill a disk. By default, a node compacts its log before that.
 const UNLIMITED_LOG: [&str; 2] = ["--snapshot-after-bytes", "0"];
 
-/// The nodes had stopped when their disks were full. Started again, they could neither be read, nor could anything be deleted.
+/// The nodes had stopped when their disks were full. Started again, they could neither be read, nor could
+/// anything be deleted.
 #[test]
 #[ignore = "needs permission to mount"]
 fn a_cluster_whose_disks_are_all_full_can_be_read_and_deleted_from_and_recovers() {

@@ -136,8 +136,8 @@ fn recover_picks_most_up_to_date_survivor() {
     second.kv(&["put", "a", "3"]).ok();
 }
 
-/// The directories of a lost cluster and of the cluster recovered from it both belong to node 1 of "kv". Only the
-/// cluster id tells them apart.
+/// The directories of a lost cluster and of the cluster recovered from it both belong to node 1 of "kv". Only
+/// the cluster id tells them apart.
 #[test]
 fn recover_neither_mixes_clusters_nor_modifies_sources() {
     let [old, new, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -250,8 +250,8 @@ fn commands_work_when_first_endpoint_is_wiped() {
     assert!(!status.contains("node 1 "), "{status}");
 }
 
-/// Nodes 1 and 2 acknowledge a write. Then node 2 loses its data while node 1 is down. Nodes 2 and 3 must not elect a
-/// leader, because it would lack the write.
+/// Nodes 1 and 2 acknowledge a write. Then node 2 loses its data while node 1 is down. Nodes 2 and 3 must not
+/// elect a leader, because it would lack the write.
 #[test]
 fn wiped_node_does_not_help_elect_stale_leader() {
     let mut cluster = Cluster::start(3, &["--election-timeout-ms", "500"]);

@@ -1,5 +1,5 @@
-//! Operator commands against real clusters: elections, heartbeats, demotion, address changes, read modes, purging and
-//! runtime configuration.
+//! Operator commands against real clusters: elections, heartbeats, demotion, address changes, read modes,
+//! purging and runtime configuration.
 
 use kv::client::{Client, ClientOptions};
 
@@ -128,8 +128,8 @@ fn until_applied(node: &Node, key: &str) {
     });
 }
 
-/// Responses must reach a node that has moved, although the sender's membership has its old address. That applies to
-/// the vote that elects it, and later to the responses of the node that was down.
+/// Responses must reach a node that has moved, although the sender's membership has its old address. That
+/// applies to the vote that elects it, and later to the responses of the node that was down.
 #[test]
 fn node_changes_address_while_another_is_down() {
     let mut cluster = Cluster::start(3, &[]);
@@ -163,8 +163,8 @@ fn status_explains_a_moved_node_that_still_counts_for_the_quorum() {
     cluster.nodes[leader].kv(&["put", "after", "the loss"]).ok();
 }
 
-/// The new node's log starts with the leader's old address. If it responded there, replication would stall once the
-/// leader's in-flight window is full.
+/// The new node's log starts with the leader's old address. If it responded there, replication would stall
+/// once the leader's in-flight window is full.
 #[test]
 fn a_node_joins_a_cluster_whose_leader_has_moved() {
     let mut cluster = Cluster::start(1, &["--snapshot-after-bytes", "0"]);
@@ -258,7 +258,8 @@ fn log_is_purged_up_to_snapshot() {
 
 #[test]
 fn no_wait_write_is_rejected_under_backpressure() {
-    // The election timeout is long enough that the leader keeps leading without followers until the test ends.
+    // The election timeout is long enough that the leader keeps leading without followers until the test
+    // ends.
     let limits = ["--election-timeout-ms", "4000", "--uncommitted-bytes", "2000", "--command-bytes", "2000"];
     let directory = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
@@ -292,7 +293,8 @@ fn no_wait_write_is_rejected_under_backpressure() {
     });
 }
 
-/// A purge immediately after a snapshot must see that snapshot, even if the published metrics do not show it yet.
+/// A purge immediately after a snapshot must see that snapshot, even if the published metrics do not show it
+/// yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_sees_snapshot_that_was_just_built() {
     let cluster = Cluster::start(1, &["--log-keep-entries", "1000000"]);

@@ -1,4 +1,5 @@
-//! TLS between nodes and clients: setup, rolling migration, certificate rotation, port changes and rejected peers.
+//! TLS between nodes and clients: setup, rolling migration, certificate rotation, port changes and rejected
+//! peers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,8 +16,8 @@ use tonic::codegen::{Service as _, http};
 
 use crate::nodes::{Cluster, Node, TIMEOUT, free_address, kv, responded, until};
 
-/// The maximum connection age for clients, which reconnect at half of it. Nodes keep the default, because a write can
-/// take seconds on a busy machine and must not lose its connection.
+/// The maximum connection age for clients, which reconnect at half of it. Nodes keep the default, because a
+/// write can take seconds on a busy machine and must not lose its connection.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A directory of certificates from `kv certs`.
@@ -156,7 +157,8 @@ fn renewal_replaces_an_expired_ca_and_keeps_the_rest_of_its_file() {
     started.fails(2, "a CA whose certificate has expired");
 }
 
-/// The error must name the certificate problem. "No response" would make the operator look for a node that is down.
+/// The error must name the certificate problem. "No response" would make the operator look for a node that is
+/// down.
 #[test]
 #[ignore = "needs a long run"]
 fn member_add_reports_untrusted_certificate() {
@@ -175,8 +177,8 @@ fn member_add_reports_untrusted_certificate() {
     added.fails(5, "the peer's certificate was issued by a CA that is not in");
 }
 
-/// A starting node has bound its port but does not respond until its files are open. The write was never sent to it, so
-/// the client must try another node instead of reporting an unknown outcome.
+/// A starting node has bound its port but does not respond until its files are open. The write was never sent
+/// to it, so the client must try another node instead of reporting an unknown outcome.
 #[test]
 fn write_fails_over_when_handshake_hangs() {
     let directory = tempfile::tempdir().unwrap();

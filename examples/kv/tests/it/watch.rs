@@ -26,8 +26,8 @@ impl Watcher {
         self.0.read_line(TIMEOUT).unwrap().expect("a change is printed")
     }
 
-    /// Returns the next change without its log index. Asserts that the index is greater than `entry`, and stores it
-    /// there.
+    /// Returns the next change without its log index. Asserts that the index is greater than `entry`, and
+    /// stores it there.
     #[track_caller]
     fn change(&mut self, entry: &mut u64) -> String {
         let line = self.next();
@@ -84,7 +84,8 @@ fn watch_prints_only_actual_changes_of_its_key() {
     );
 }
 
-/// A node keeps only the changes since its last start. A watch from an earlier position must fail, not skip changes.
+/// A node keeps only the changes since its last start. A watch from an earlier position must fail, not skip
+/// changes.
 #[test]
 fn watch_from_before_retained_history_fails_with_advice() {
     let mut cluster = Cluster::start(1, &[]);

@@ -2,7 +2,8 @@
 
 use crate::nodes::{Cluster, Node, kv, until};
 
-/// Nodes in the zones a, b and c, of which the last is a witness that retains 1 MiB of log. The first one leads.
+/// Nodes in the zones a, b and c, of which the last is a witness that retains 1 MiB of log. The first one
+/// leads.
 pub(crate) fn cluster() -> Cluster {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster { nodes: (1..=3).map(|id| Node::new(folder.path(), id)).collect(), folder };

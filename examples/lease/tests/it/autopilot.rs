@@ -9,7 +9,8 @@ use crate::token;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(150);
 
-/// Runs `steps` while a client acquires leases. Every write must succeed with a higher token, and none may be lost.
+/// Runs `steps` while a client acquires leases. Every write must succeed with a higher token, and none may be
+/// lost.
 fn with_writes(nodes: &mut Nodes, steps: impl FnOnce(&mut Nodes)) {
     let (cli, (running, stopped)) = (nodes.cli.clone(), mpsc::channel::<()>());
     let first = cli.grant("0");

@@ -78,7 +78,8 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Defines `count` nodes, all of them listed, and starts none. They use no TLS, whose handshakes are slow in a debug build.
+    /// Defines `count` nodes, all of them listed, and starts none. They use no TLS, whose handshakes are slow
+    /// in a debug build.
     pub(crate) fn new(count: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = |node| {

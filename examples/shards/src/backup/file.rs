@@ -1,8 +1,8 @@
 //! The format of a backup: a magic string, then frames.
 //!
-//! A frame is its length, a postcard value, and the CRC-32 of all values so far, which also detects missing and reordered frames. Both numbers
-//! are 32-bit little-endian. The first value is the format version. In version 2 the second is the deployment id. The others
-//! are [`Frame`]s.
+//! A frame is its length, a postcard value, and the CRC-32 of all values so far, which also detects missing
+//! and reordered frames. Both numbers are 32-bit little-endian. The first value is the format version. In
+//! version 2 the second is the deployment id. The others are [`Frame`]s.
 
 use std::io::{self, ErrorKind, Read, Write};
 

@@ -72,8 +72,8 @@ pub(crate) async fn scan(store: &StoreArgs, from: &str, to: &str, limit: usize) 
 struct Regions {
     /// Connects at the first write.
     client: Shared<BoxFuture<'static, Result<GrpcClient, Error>>>,
-    /// Whether the latest batch was acknowledged well before it would have been resent. Until then one batch is in flight at a time,
-    /// because resending many keeps overloaded hosts from finishing any.
+    /// Whether the latest batch was acknowledged well before it would have been resent. Until then one batch
+    /// is in flight at a time, because resending many keeps overloaded hosts from finishing any.
     is_prompt: Arc<AtomicBool>,
     turn: Arc<tokio::sync::Mutex<()>>,
 }

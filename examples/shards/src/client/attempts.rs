@@ -14,8 +14,8 @@ use crate::protocol::{RESPONSE_TIMEOUT, Request, Transport};
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// How long a write may be resent. A region recognizes a duplicate by the version that the first copy wrote, which GC may remove after the
-/// retention. The margin is for the last copy's time in flight.
+/// How long a write may be resent. A region recognizes a duplicate by the version that the first copy wrote,
+/// which GC may remove after the retention. The margin is for the last copy's time in flight.
 const RESEND_WINDOW: Duration = RETENTION_MIN.saturating_sub(Duration::from_secs(10));
 
 /// When a write was first sent without a response, if it was. It may have been applied since.
@@ -48,7 +48,8 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// Doubles each time that `host` does not respond. Otherwise no attempt would succeed on a slow link or disk.
+    /// Doubles each time that `host` does not respond. Otherwise no attempt would succeed on a slow link or
+    /// disk.
     pub(super) fn response_timeout(&self, host: &str, now: Instant) -> Duration {
         let timeouts = self.timed_out.iter().filter(|other| *other == host).count();
         let doubled = RESPONSE_TIMEOUT.saturating_mul(2_u32.saturating_pow(timeouts as u32));
@@ -76,7 +77,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         Attempts { until: self.inner.runtime.now() + self.timeout, pause: PAUSE, timed_out: Vec::new() }
     }
 
-    /// Runs a route lookup for the next attempt. Fails at the end of the resend window, if a write is in doubt.
+    /// Runs a route lookup for the next attempt. Fails at the end of the resend window, if a write is in
+    /// doubt.
     pub(super) async fn within_resend_window<V>(
         &self,
         in_doubt: InDoubt,

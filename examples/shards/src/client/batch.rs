@@ -1,10 +1,11 @@
 //! Sends a batch of writes to its regions, and retries it while they split and merge.
 //!
-//! A region deduplicates a [`Command::Write`] by its writer id and *first* key. Three rules make that exactly-once for every key:
+//! A region deduplicates a [`Command::Write`] by its writer id and *first* key. Three rules make that
+//! exactly-once for every key:
 //!
 //! 1. Parts are divided, never combined. Otherwise a written first key would hide unwritten keys after it.
-//! 2. When a part is divided, the piece with its first key completes before the others are sent. Otherwise a delayed copy of the whole part
-//!    could arrive after a merge and write the other pieces again.
+//! 2. When a part is divided, the piece with its first key completes before the others are sent. Otherwise a
+//!    delayed copy of the whole part could arrive after a merge and write the other pieces again.
 //! 3. No piece is sent once GC may have removed what an earlier copy of its part wrote. See [`InDoubt`].
 
 use std::collections::BTreeMap;
@@ -34,11 +35,13 @@ pub(super) fn check_sizes(writes: &[Write]) -> Result<(), Error> {
 }
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// Sets or deletes many keys, each exactly once. The batch is not atomic. If a key occurs twice, the later value wins.
+    /// Sets or deletes many keys, each exactly once. The batch is not atomic. If a key occurs twice, the
+    /// later value wins.
     ///
     /// # Errors
     ///
-    /// [`Error::Unknown`] if some keys may have been written, [`Error::Unavailable`] or [`Error::Invalid`] if none was.
+    /// [`Error::Unknown`] if some keys may have been written, [`Error::Unavailable`] or [`Error::Invalid`] if
+    /// none was.
     pub async fn put_all(&self, writes: Vec<(Key, Option<Value>)>) -> Result<(), Error> {
         let mut latest = BTreeMap::new();
         latest.extend(writes);
@@ -110,7 +113,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         Ok(())
     }
 
-    /// Sends a part, dividing it until its first piece fits a region. Returns the other pieces, which are still to be sent.
+    /// Sends a part, dividing it until its first piece fits a region. Returns the other pieces, which are
+    /// still to be sent.
     async fn send_part(
         &self,
         (mut part, mut in_doubt): (Part, InDoubt),

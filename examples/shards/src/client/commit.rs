@@ -23,7 +23,8 @@ pub(super) struct Decision {
 }
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// Decides a transaction with sorted writes. With `may_be_retry`, another attempt may have committed it, or may be doing so.
+    /// Decides a transaction with sorted writes. With `may_be_retry`, another attempt may have committed it,
+    /// or may be doing so.
     ///
     /// After an error, readers resolve any remaining locks.
     pub(super) async fn decide(
@@ -89,14 +90,16 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         if !may_be_retry {
             return Ok(Decision { result: Ok(commit), locked });
         }
-        // All keys need the primary's timestamp, which another attempt may have chosen. `commit` is an upper bound.
+        // All keys need the primary's timestamp, which another attempt may have chosen. `commit` is an upper
+        // bound.
         Ok(match self.outcome(start, &primary).await {
             Some(Outcome::Committed(actual)) => Decision { result: Ok(actual), locked },
             _ => Decision { result: Ok(commit), locked: Vec::new() },
         })
     }
 
-    /// Rolls back the primary key and returns `cause`, or returns the timestamp at which another attempt committed it.
+    /// Rolls back the primary key and returns `cause`, or returns the timestamp at which another attempt
+    /// committed it.
     async fn roll_back(
         &self,
         start: Timestamp,
@@ -105,7 +108,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ) -> Result<Result<Timestamp, Error>, Error> {
         match self.change(primary, || Command::GiveUp { start, keys: vec![primary.into()] }).await {
             Ok(Err(Refused::Transaction(Refusal::Committed(commit)))) => Ok(Ok(commit)),
-            // GC may have removed the record of an old commit, but not while the transaction's snapshot is readable.
+            // GC may have removed the record of an old commit, but not while the transaction's snapshot is
+            // readable.
             Ok(Ok(_)) => match self.scan_page(primary, &[], start, 0).await {
                 // A region checks the snapshot's age first.
                 Ok(_) | Err(Error::Invalid(Invalid::Restoring)) => Ok(Err(cause)),

@@ -20,8 +20,9 @@ pub(super) const PAGE_PAIRS: usize = 1000;
 /// How often a cursor renews its snapshot's protection from garbage collection.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// Reads a key range of one snapshot in bounded memory. From its first page until it is dropped, it holds back garbage collection, for at most
-/// 24 hours by default. Created by [`Transaction::cursor`](super::Transaction::cursor).
+/// Reads a key range of one snapshot in bounded memory. From its first page until it is dropped, it holds
+/// back garbage collection, for at most 24 hours by default. Created by
+/// [`Transaction::cursor`](super::Transaction::cursor).
 #[derive(Debug)]
 pub struct Cursor<R, T> {
     client: Client<R, T>,

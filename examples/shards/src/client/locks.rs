@@ -13,7 +13,8 @@ use crate::transaction::{Outcome, Write};
 use crate::versions::{LATEST, Locked, Timestamp};
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// Commits or rolls back locks, as their primary keys decide. Returns whether all are gone: a transaction may still be committing.
+    /// Commits or rolls back locks, as their primary keys decide. Returns whether all are gone: a transaction
+    /// may still be committing.
     pub(crate) fn resolve<'a>(&'a self, locks: &'a [Locked]) -> BoxFuture<'a, bool> {
         let mut transactions: BTreeMap<(Timestamp, Key), BTreeSet<Key>> = BTreeMap::new();
         for Locked { key, start, primary } in locks {
@@ -36,7 +37,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
         })
     }
 
-    /// Resolves a lock. With `includes_following`, also resolves the locks of its transaction on the following keys.
+    /// Resolves a lock. With `includes_following`, also resolves the locks of its transaction on the
+    /// following keys.
     pub(super) fn resolve_lock<'a>(
         &'a self,
         lock: &'a Locked,

@@ -13,7 +13,8 @@ use crate::transaction::Write;
 use crate::versions::{Timestamp, Value};
 
 impl<R: AsyncRuntime, T: Transport> Client<R, T> {
-    /// Begins a transaction. Its snapshot has every write that completed before the call, and none that starts after it returns.
+    /// Begins a transaction. Its snapshot has every write that completed before the call, and none that
+    /// starts after it returns.
     ///
     /// # Errors
     ///
@@ -31,8 +32,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     ///
     /// # Errors
     ///
-    /// Any error of `work` other than a conflict, the last conflict after the timeout, or [`Error::Unknown`] if the
-    /// outcome of the commit is unknown.
+    /// Any error of `work` other than a conflict, the last conflict after the timeout, or [`Error::Unknown`]
+    /// if the outcome of the commit is unknown.
     pub async fn transact<V, F>(&self, work: impl Fn(Transaction<R, T>) -> F) -> Result<V, Error>
     where
         F: Future<Output = Result<(V, Transaction<R, T>), Error>>,
@@ -60,8 +61,8 @@ impl<R: AsyncRuntime, T: Transport> Client<R, T> {
     }
 }
 
-/// A transaction with snapshot isolation. It reads at its start timestamp, buffers its writes, and commits them
-/// atomically.
+/// A transaction with snapshot isolation. It reads at its start timestamp, buffers its writes, and commits
+/// them atomically.
 pub struct Transaction<R, T> {
     client: Client<R, T>,
     start: Timestamp,
@@ -87,7 +88,8 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         }
     }
 
-    /// Reads at most `limit` pairs of `from..to` at the start timestamp. Ignores the transaction's own writes.
+    /// Reads at most `limit` pairs of `from..to` at the start timestamp. Ignores the transaction's own
+    /// writes.
     ///
     /// # Errors
     ///
@@ -110,8 +112,8 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::Conflict`] if one of the keys was written since the start, or the transaction is too old: nothing was applied. [`Error::Unknown`] after a
-    /// timeout: either all writes were applied or none.
+    /// [`Error::Conflict`] if one of the keys was written since the start, or the transaction is too old:
+    /// nothing was applied. [`Error::Unknown`] after a timeout: either all writes were applied or none.
     pub async fn commit(self) -> Result<Timestamp, Error> {
         let (client, start) = (self.client.clone(), self.start);
         let Decision { result, locked } = self.decide().await?;
@@ -122,7 +124,8 @@ impl<R: AsyncRuntime, T: Transport> Transaction<R, T> {
         result
     }
 
-    /// Like [`commit`](Self::commit), but releases the locks before it returns. A process that exits earlier leaves that to the next reader.
+    /// Like [`commit`](Self::commit), but releases the locks before it returns. A process that exits earlier
+    /// leaves that to the next reader.
     ///
     /// # Errors
     ///

@@ -73,7 +73,8 @@ impl State {
         self.hosts.iter().filter(|(_, host)| host.is_full()).map(|(id, _)| *id).collect()
     }
 
-    /// How long each replica has been unhealthy. A replica that does not exist will not return, so its age is infinite.
+    /// How long each replica has been unhealthy. A replica that does not exist will not return, so its age is
+    /// infinite.
     pub(super) fn unhealthy_for(&self, now: Instant) -> BTreeMap<(GroupId, u64), Duration> {
         let mut ages = BTreeMap::new();
         let own = self.hosts.values().flat_map(|host| host.missing.iter().chain(&host.stalled));
@@ -103,7 +104,8 @@ impl State {
         (now < *at + self.down_after).then_some(heartbeat)
     }
 
-    /// Whether a host has recently been sick. A new leader assumes so until the host's first heartbeat is overdue.
+    /// Whether a host has recently been sick. A new leader assumes so until the host's first heartbeat is
+    /// overdue.
     pub(super) fn is_recovering(&self, host: u64, now: Instant) -> bool {
         match self.heartbeat(host, now) {
             Some(heartbeat) => heartbeat.is_recovering,
@@ -111,7 +113,8 @@ impl State {
         }
     }
 
-    /// The faults of the listed replicas, from all recent heartbeats. A missing replica has none, and a learner may lag.
+    /// The faults of the listed replicas, from all recent heartbeats. A missing replica has none, and a
+    /// learner may lag.
     pub(super) fn faults(&self, directory: &Directory, now: Instant) -> Faults {
         let heartbeats = self.heartbeats.keys().filter_map(|host| self.heartbeat(*host, now));
         let counts = |((group, id), fault): &((GroupId, u64), HealthFault)| {
@@ -123,8 +126,8 @@ impl State {
         heartbeats.flat_map(|heartbeat| heartbeat.faults.iter()).filter(counts).collect()
     }
 
-    /// Missing replicas that a new one can replace on the same host: the host stores nothing of the region, and both it and the leader's host
-    /// have reported.
+    /// Missing replicas that a new one can replace on the same host: the host stores nothing of the region,
+    /// and both it and the leader's host have reported.
     pub(super) fn rebuildable(&self) -> BTreeSet<(GroupId, u64)> {
         let process = |replica: u64| self.hosts.get(&(replica % HOSTS_MAX)).map(|host| &host.process);
         let missing = self.hosts.values().flat_map(|host| host.missing.keys().copied());
@@ -277,7 +280,8 @@ impl Coordinator {
         (other.store != sender.store && other.address != sender.address).then(|| other.address.clone())
     }
 
-    /// The addresses of hosts that have replicas and have missed a report. Empty unless this host receives the reports.
+    /// The addresses of hosts that have replicas and have missed a report. Empty unless this host receives
+    /// the reports.
     pub(crate) fn overdue(&self, now: Instant) -> Vec<String> {
         let (state, directory) = self.state_and_directory();
         let is_overdue =

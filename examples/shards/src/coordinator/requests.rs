@@ -1,4 +1,5 @@
-//! `Requests`: what operators have asked for. A request outlives its orders, which any change of the region ends.
+//! `Requests`: what operators have asked for. A request outlives its orders, which any change of the region
+//! ends.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +37,8 @@ impl Requests {
         self.0.push((change, 0));
     }
 
-    /// The plan for the next order of a region. If the scheduler has a plan too, only a first attempt precedes it,
-    /// so that a failing request does not hold up repairs.
+    /// The plan for the next order of a region. If the scheduler has a plan too, only a first attempt
+    /// precedes it, so that a failing request does not hold up repairs.
     pub(super) fn next(&mut self, known: &Known, placed: &Placed, has_other_plan: bool) -> Option<Plan> {
         let due = self.0.iter_mut().filter(|(_, orders)| *orders == 0 || !has_other_plan);
         let ready = due.filter_map(|(change, orders)| Some((change.plan(known, placed)?, orders)));
@@ -100,8 +101,8 @@ impl Change {
         }
     }
 
-    /// Whether it has taken effect, or why it no longer can. The scheduler completes a move once the new replica is a
-    /// member, and a merge once the next region is closed.
+    /// Whether it has taken effect, or why it no longer can. The scheduler completes a move once the new
+    /// replica is a member, and a merge once the next region is closed.
     fn is_done(&self, directory: &Directory, conditions: &Conditions) -> Result<bool, &'static str> {
         let placed = |region| directory.regions.get(&region).ok_or("the region has been merged");
         let still_possible = |region, id, target| {

@@ -1,4 +1,5 @@
-//! A sample of every command and protocol message. Fields have distinct values, so that swapping two changes the bytes.
+//! A sample of every command and protocol message. Fields have distinct values, so that swapping two changes
+//! the bytes.
 
 use openconsensus::{Config, Groups, LogTime, PostcardCodec, Raft, RaftLogStorage, TokioRuntime};
 use openconsensus_network_grpc::{GrpcConfig, GrpcNetwork};

@@ -1,4 +1,5 @@
-//! Applies a fixed log and pins the resulting rows and snapshots: replicas of different releases must agree on them.
+//! Applies a fixed log and pins the resulting rows and snapshots: replicas of different releases must agree
+//! on them.
 
 use futures::TryStreamExt;
 use futures::executor::block_on;

@@ -27,7 +27,8 @@ impl fmt::Display for Piece<'_> {
     }
 }
 
-/// Divides the whole key space. Within a group the most up-to-date log wins, and among overlapping regions the highest version.
+/// Divides the whole key space. Within a group the most up-to-date log wins, and among overlapping regions
+/// the highest version.
 pub(super) fn pieces(survivors: &[Survivor]) -> Result<Vec<Piece<'_>>, String> {
     check_related(survivors)?;
     let mut best: BTreeMap<GroupId, &Candidate> = BTreeMap::new();
@@ -70,7 +71,8 @@ fn replicas_of(group: GroupId, survivors: &[Survivor]) -> impl Iterator<Item = &
     survivors.iter().filter_map(move |survivor| survivor.replicas.get(&group))
 }
 
-/// Whether a replica comes from a split that a later leader of its parent may have overwritten, while other replicas hold its keys.
+/// Whether a replica comes from a split that a later leader of its parent may have overwritten, while other
+/// replicas hold its keys.
 fn is_refuted(child: &Candidate, survivors: &[Survivor]) -> bool {
     let Some(parent) = child.split_from else { return false };
     let later = |other: &&Candidate| child.applied.last_applied.term < other.applied.last_applied.term;

@@ -11,8 +11,8 @@ use crate::region::Region;
 use crate::store::Checked;
 use crate::versions::Version;
 
-/// Region 8 was split off region 7. Before this host applies the split, region 8 replaces its unresponsive replica here
-/// with a new one that has newer data. The split must not overwrite that data.
+/// Region 8 was split off region 7. Before this host applies the split, region 8 replaces its unresponsive
+/// replica here with a new one that has newer data. The split must not overwrite that data.
 #[test]
 fn late_split_keeps_newer_replica() {
     let store = Store::in_memory().unwrap();

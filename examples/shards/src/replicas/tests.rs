@@ -41,8 +41,8 @@ fn invitation_is_rejected_for_removed_and_split_off_replicas() {
     assert!(block_on(replicas.open(7, first)).is_err(), "a removed replica has lost its hard state");
 }
 
-/// A host crashes after it stored a new replica, but before the first write to its log. It must not report the log as
-/// lost.
+/// A host crashes after it stored a new replica, but before the first write to its log. It must not report
+/// the log as lost.
 #[test]
 fn host_restarts_after_crash_before_new_replica_has_a_log() {
     let dir = tempfile::tempdir().unwrap();
@@ -63,8 +63,8 @@ fn host_restarts_after_crash_before_new_replica_has_a_log() {
     assert!(block_on(start().load()).unwrap_err().to_string().contains("is lost"));
 }
 
-/// A host crashes after it removed a replica from its database, but before it removed the log. The region's next
-/// replica must still start there.
+/// A host crashes after it removed a replica from its database, but before it removed the log. The region's
+/// next replica must still start there.
 #[test]
 fn leftover_log_does_not_affect_next_replica() {
     let dir = tempfile::tempdir().unwrap();

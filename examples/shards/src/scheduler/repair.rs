@@ -1,9 +1,11 @@
-//! Replaces replicas that are missing or stalled although their hosts are alive: after a wiped disk, or a split that the host never applied.
+//! Replaces replicas that are missing or stalled although their hosts are alive: after a wiped disk, or a
+//! split that the host never applied.
 
 use super::{Condition, Decision, Known, Plan, SILENCE_MAX, next_leader, with_plan};
 use crate::directory::{HOSTS_MAX, Placed};
 
-/// A lost voter stays a member until its replacement has caught up, unless the replacement needs its place on the host.
+/// A lost voter stays a member until its replacement has caught up, unless the replacement needs its place on
+/// the host.
 pub(super) fn repair(known: &Known, placed: &Placed, condition: &Condition) -> Option<Decision> {
     let is_lost = |id: &u64| {
         let age = known.ages.silent_replicas.get(&(placed.region.id, *id));

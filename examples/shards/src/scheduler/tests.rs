@@ -339,7 +339,8 @@ fn balances_only_regions_that_the_emptiest_host_lacks() {
     assert_matches!(plans, [None, Some(Plan::Replace(_, 4))]);
 }
 
-/// Each plan adds and removes at most one replica, and the scheduler reaches a fixed point instead of cycling.
+/// Each plan adds and removes at most one replica, and the scheduler reaches a fixed point instead of
+/// cycling.
 #[test]
 fn plans_change_one_replica_at_a_time_and_converge() {
     for seed in 0..1000 {
@@ -392,7 +393,8 @@ fn an_unhealthy_replica_moves_first_and_never_leads() {
     assert_eq!(world.plan(6), Some(Plan::Lead(replica_id(1, 3))));
 }
 
-/// A report takes the replicas from the applied membership, and the lagging ones from the effective membership, which may be newer.
+/// A report takes the replicas from the applied membership, and the lagging ones from the effective
+/// membership, which may be newer.
 #[test]
 fn a_learner_is_no_surplus_replica() {
     let mut world = World::new(4);

@@ -12,7 +12,8 @@ use crate::replicas::Logs;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    /// Clients depend on the directory's addresses, so it lists a new one only after the host has responded there.
+    /// Clients depend on the directory's addresses, so it lists a new one only after the host has responded
+    /// there.
     pub(super) async fn check_address(&self, Sender { host, address, .. }: &Sender) -> Result<(), Failure> {
         if self.inner.coordinator.address(*host).as_ref() == Some(address) {
             return Ok(());
@@ -24,8 +25,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         })
     }
 
-    /// Probes this host's own address until the directory accepts a report. The first host of a deployment sends its reports there, so
-    /// no directory can tell it that the address is wrong.
+    /// Probes this host's own address until the directory accepts a report. The first host of a deployment
+    /// sends its reports there, so no directory can tell it that the address is wrong.
     pub(super) async fn probe_own_address(self) {
         let Inner { control, host, info, runtime, .. } = &*self.inner;
         while !host.has_stopped() && lock(&control.contact).reported.is_none() {

@@ -18,13 +18,13 @@ use crate::replicas::Logs;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    /// Bootstraps a deployment on this host: the directory, and one region with all keys. Completes an interrupted bootstrap. Does nothing
-    /// if the host belongs to a deployment.
+    /// Bootstraps a deployment on this host: the directory, and one region with all keys. Completes an
+    /// interrupted bootstrap. Does nothing if the host belongs to a deployment.
     ///
     /// # Errors
     ///
-    /// The storage failed, or the host is empty and an existing deployment has contacted it. Or it was given no host to join,
-    /// although its deployment has others.
+    /// The storage failed, or the host is empty and an existing deployment has contacted it. Or it was given
+    /// no host to join, although its deployment has others.
     #[doc(alias("bootstrap"))]
     pub async fn begin(&self) -> Result<(), String> {
         self.bootstrap().await.map_err(|error| error.to_string())
@@ -36,8 +36,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         Ok(self.deployment().is_none() && view.replicas()?.is_empty() && view.hosts()?.is_empty())
     }
 
-    /// Rejects any other host while this one would bootstrap after losing its disk. If it then started before the others, nothing
-    /// would show it that the deployment exists.
+    /// Rejects any other host while this one would bootstrap after losing its disk. If it then started before
+    /// the others, nothing would show it that the deployment exists.
     pub(super) fn check_may_admit(&self, host: u64) -> Result<(), Failure> {
         if self.inner.founds_alone && host != self.id() {
             return Err(Failure::Unavailable(format!(

@@ -1,7 +1,7 @@
 //! Proves that the regions which this host leads can commit, and which of their voters take part.
 //!
-//! Reports and heartbeats can be stale, especially those of quiesced regions. A voter that stores a new entry is alive,
-//! has a working disk and has the whole log.
+//! Reports and heartbeats can be stale, especially those of quiesced regions. A voter that stores a new entry
+//! is alive, has a working disk and has the whole log.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,7 +21,8 @@ use crate::replicas::Logs;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
-    /// Confirms the `wanted` regions, or all. Omits those that this host does not lead, or that commit nothing in time.
+    /// Confirms the `wanted` regions, or all. Omits those that this host does not lead, or that commit
+    /// nothing in time.
     pub(super) async fn confirm(&self, wanted: Option<BTreeSet<GroupId>>) -> Vec<Confirmation> {
         let deadline = self.inner.runtime.now() + CONFIRM_TIMEOUT;
         let mut nodes = self.inner.host.nodes();

@@ -1,4 +1,5 @@
-//! A host's deployment identity: how the host acquires it, and checks it in requests and in responses to its reports.
+//! A host's deployment identity: how the host acquires it, and checks it in requests and in responses to its
+//! reports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,8 +44,8 @@ pub(super) struct Contact {
     pub(super) error: Option<String>,
     /// Another live host has this host's id.
     pub(super) is_duplicate: bool,
-    /// Whether `is_duplicate` still held when a report ran out of retries. A host that replaces a dead one is accepted
-    /// before then.
+    /// Whether `is_duplicate` still held when a report ran out of retries. A host that replaces a dead one is
+    /// accepted before then.
     is_rejected: bool,
     /// Why the host has shut down, if another process runs under its id.
     pub(super) stopped_as_copy: Option<String>,
@@ -203,8 +204,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         coordinator.control(&raft, runtime.now(), own.ok_or(Failure::NotLeader(None))?, query).await
     }
 
-    /// Waits until the directory has rejected this host for the id of a live one, and returns the reason. If it kept running, it would take
-    /// that id at the other host's next restart.
+    /// Waits until the directory has rejected this host for the id of a live one, and returns the reason. If
+    /// it kept running, it would take that id at the other host's next restart.
     pub(crate) async fn rejected_as_duplicate(&self) -> String {
         let Inner { control, runtime, .. } = &*self.inner;
         loop {
@@ -259,7 +260,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         result.ok()
     }
 
-    /// Whether this host is empty, and all that it may join respond without a deployment. One that is down may have the data.
+    /// Whether this host is empty, and all that it may join respond without a deployment. One that is down
+    /// may have the data.
     async fn knows_only_empty_hosts(&self) -> bool {
         let Inner { client, host, .. } = &*self.inner;
         if self.deployment().is_some() || !host.nodes().is_empty() {
@@ -318,7 +320,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Without ids to compare, a host with replicas trusts only a directory that lists it under one of its addresses.
+    /// Without ids to compare, a host with replicas trusts only a directory that lists it under one of its
+    /// addresses.
     async fn check_listed(&self, address: &str) -> Result<(), Failure> {
         let Inner { client, control, host, info, .. } = &*self.inner;
         if address == info.address || lock(&control.contact).listed_by.as_deref() == Some(address) {

@@ -1,8 +1,10 @@
 //! Distinguishes a host that has moved or restarted from a second process on a copy of its data directory.
 //!
-//! Both have the same ids, so the only evidence is that the first process still responds. That one keeps the host id.
+//! Both have the same ids, so the only evidence is that the first process still responds. That one keeps the
+//! host id.
 //!
-//! A copy from when the host was the directory's only voter needs no other host to serve, so it asks them itself.
+//! A copy from when the host was the directory's only voter needs no other host to serve, so it asks them
+//! itself.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,7 +20,8 @@ use crate::directory::DIRECTORY;
 use crate::protocol::{Failure, Transport};
 use crate::replicas::Logs;
 
-/// Well below the timeout of the request that waits for the probe: the old address of a moved host may drop packets.
+/// Well below the timeout of the request that waits for the probe: the old address of a moved host may drop
+/// packets.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const GROWTH_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +29,8 @@ const GROWTH_INTERVAL: Duration = Duration::from_millis(200);
 impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
     /// The listed address of the sender's host, if another process with its id responds there.
     pub(super) async fn other_process(&self, sender: &Sender, process: &Process) -> Option<String> {
-        // That host has another store. It may be an empty one that took the id, so the sender's replicas must keep running.
+        // That host has another store. It may be an empty one that took the id, so the sender's replicas must
+        // keep running.
         if self.inner.coordinator.duplicate_of(sender, self.inner.runtime.now()).is_some() {
             return None;
         }
@@ -52,8 +56,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         )
     }
 
-    /// Stops the host if it is the directory's only voter, although the directory has grown. Raft detects that only while a leader
-    /// still has this replica as a member. The directory never shrinks to one voter.
+    /// Stops the host if it is the directory's only voter, although the directory has grown. Raft detects
+    /// that only while a leader still has this replica as a member. The directory never shrinks to one voter.
     pub(super) async fn watch_for_growth(self) {
         let Inner { host, runtime, .. } = &*self.inner;
         let Some(raft) = host.get(DIRECTORY) else { return };

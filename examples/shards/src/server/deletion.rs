@@ -1,7 +1,8 @@
 //! Deletes local replicas, each with one of these proofs:
 //!
 //! - Its own log has committed its removal.
-//! - The directory has committed a merge of its region, or a membership without it that is later than one with it.
+//! - The directory has committed a merge of its region, or a membership without it that is later than one
+//!   with it.
 //! - Its log has never named it, and its region's leader confirms a membership without it.
 
 use std::collections::BTreeMap;
@@ -15,12 +16,14 @@ use crate::region::Region;
 use crate::replicas::Logs;
 use crate::store::View;
 
-/// Whether a membership has removed `id`. That it does not name `id` is not enough: it may precede the addition.
+/// Whether a membership has removed `id`. That it does not name `id` is not enough: it may precede the
+/// addition.
 pub(super) fn has_removed(at: &MembershipAt<Shard>, id: u64) -> bool {
     !at.membership.is_member(id) && at.membership.store(id).is_some()
 }
 
-/// An index by which `id` had been added, and after which it may have been removed. 0 if `at` may precede its addition.
+/// An index by which `id` had been added, and after which it may have been removed. 0 if `at` may precede its
+/// addition.
 fn added_by(at: &MembershipAt<Shard>, id: u64) -> Index {
     if at.membership.is_member(id) {
         at.log_id.index

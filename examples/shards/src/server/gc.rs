@@ -1,7 +1,8 @@
 //! Decides how far MVCC garbage collection may go, and runs it.
 //!
-//! The directory takes the minimum of the timestamps that hosts report, and subtracts [`Goals::kept_for`](crate::scheduler::Goals). A host that has
-//! recently served an older snapshot reports less, which holds back GC in every region.
+//! The directory takes the minimum of the timestamps that hosts report, and subtracts
+//! [`Goals::kept_for`](crate::scheduler::Goals). A host that has recently served an older snapshot reports
+//! less, which holds back GC in every region.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -52,7 +53,8 @@ impl Retention {
         self.holds.keys().next().map_or(time, |at| time.min(at.saturating_add(self.ticks())))
     }
 
-    /// Takes the directory's proposal, which is 0 while a region has not reported, and returns the safe point.
+    /// Takes the directory's proposal, which is 0 while a region has not reported, and returns the safe
+    /// point.
     ///
     /// A snapshot's protection is lost with its host. A proposal therefore waits for a tenth of the period,
     /// in which a reader can lower it through another host.
@@ -94,7 +96,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         before: Timestamp,
     ) -> Result<Answer, Failure> {
         let before = before.min(lock(&self.inner.data.retention).safe_point);
-        // Earlier one-phase commits precede this command in the log. Later ones get a timestamp that reveals their age.
+        // Earlier one-phase commits precede this command in the log. Later ones get a timestamp that reveals
+        // their age.
         self.clock(region).read(self.inner.time.load(Ordering::Relaxed), &[], |_| true).await;
         let _turn = self.inner.data.collecting.lock().await;
         write(raft, Command::Collect { before }).await

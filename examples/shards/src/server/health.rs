@@ -16,8 +16,8 @@ use crate::scheduler::down_after;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a host counts as recovering after a fault of its log or database. Such a fault also ends when the load does, and balancing
-/// would then undo the library's leadership transfers.
+/// How long a host counts as recovering after a fault of its log or database. Such a fault also ends when the
+/// load does, and balancing would then undo the library's leadership transfers.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -110,7 +110,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         Heartbeat { faults: observed.faults.clone(), is_recovering }
     }
 
-    /// Finds the stored replicas that do not run, and updates the addresses in the groups that this host leads.
+    /// Finds the stored replicas that do not run, and updates the addresses in the groups that this host
+    /// leads.
     pub(super) fn sample_replicas(&self) {
         let mut stopped = BTreeSet::new();
         for (group, raft) in self.inner.host.nodes() {

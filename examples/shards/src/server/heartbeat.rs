@@ -1,6 +1,7 @@
 //! Tells the directory that this host is alive, and which replicas are unhealthy.
 //!
-//! A report waits for the database and for the directory's log, so an overloaded host sends few. A heartbeat waits for neither.
+//! A report waits for the database and for the directory's log, so an overloaded host sends few. A heartbeat
+//! waits for neither.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,8 +27,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Tries each known host once, and returns whether the directory accepted the heartbeat. The next one follows soon,
-    /// so the client's retries would only add load.
+    /// Tries each known host once, and returns whether the directory accepted the heartbeat. The next one
+    /// follows soon, so the client's retries would only add load.
     async fn send_heartbeat(&self) -> bool {
         let client = &self.inner.client;
         let (mut addresses, mut tried) = (VecDeque::from(client.directory_hosts()), BTreeSet::new());

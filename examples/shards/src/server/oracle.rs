@@ -1,9 +1,11 @@
 //! The timestamp oracle, and how a host reads it.
 //!
-//! *Issuing* a timestamp takes an entry in the directory's log. *Reading* the last issued one takes only a linearizable read.
+//! *Issuing* a timestamp takes an entry in the directory's log. *Reading* the last issued one takes only a
+//! linearizable read.
 //!
-//! A one-phase write reads the oracle after it arrives, and commits later than the result. Suppose write A completes before write B starts, and
-//! the snapshot at T lacks A. Then T was issued before A got its timestamp, so B reads T or more, and the snapshot lacks B too.
+//! A one-phase write reads the oracle after it arrives, and commits later than the result. Suppose write A
+//! completes before write B starts, and the snapshot at T lacks A. Then T was issued before A got its
+//! timestamp, so B reads T or more, and the snapshot lacks B too.
 
 use std::pin::pin;
 use std::sync::PoisonError;

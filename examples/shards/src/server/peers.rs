@@ -1,6 +1,7 @@
 //! Tracks the addresses of other hosts, also while the directory has no quorum.
 //!
-//! Only a host itself can confirm its address. An address from the directory or from a third host is a hint, which a greeting verifies.
+//! Only a host itself can confirm its address. An address from the directory or from a third host is a hint,
+//! which a greeting verifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -91,7 +92,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Confirms an address that the directory has not checked, unless the host still runs at its previous one.
+    /// Confirms an address that the directory has not checked, unless the host still runs at its previous
+    /// one.
     pub(super) async fn consider_address(&self, host: u64, address: String) {
         if let Some(old) = self.inner.replicas.addresses().get(host).filter(|old| *old != address)
             && self.still_runs_at(&old, host, &address).await

@@ -51,7 +51,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         Ok(Reply::Pairs(page.pairs, region))
     }
 
-    /// A view with every acknowledged write, in which the wanted keys from `from` on can no longer change at `at`.
+    /// A view with every acknowledged write, in which the wanted keys from `from` on can no longer change at
+    /// `at`.
     async fn view_at(
         &self,
         region: GroupId,

@@ -1,5 +1,5 @@
-//! Reports this host and the regions that it leads to the directory (TiKV's store and region heartbeats), and executes
-//! the orders in the response.
+//! Reports this host and the regions that it leads to the directory (TiKV's store and region heartbeats), and
+//! executes the orders in the response.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -120,8 +120,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Sends a report and executes the response. With `is_quiet`, the report only shows that the host is alive. Returns
-    /// whether the next report must list all regions.
+    /// Sends a report and executes the response. With `is_quiet`, the report only shows that the host is
+    /// alive. Returns whether the next report must list all regions.
     async fn report(&self, are_all: bool, is_quiet: bool) -> bool {
         let Inner { host, client, runtime, .. } = &*self.inner;
         let (report, old_locks) = if is_quiet {
@@ -155,10 +155,11 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         wants_all
     }
 
-    /// Marks the regions whose data has changed as due for GC. While any is due, this requests timestamps, because the
-    /// oracle advances only on request and the safe point would stall in an idle store.
+    /// Marks the regions whose data has changed as due for GC. While any is due, this requests timestamps,
+    /// because the oracle advances only on request and the safe point would stall in an idle store.
     ///
-    /// Issuing a timestamp is a write to the directory, so it runs in the background, and an idle store does it rarely.
+    /// Issuing a timestamp is a write to the directory, so it runs in the background, and an idle store does
+    /// it rarely.
     fn track_data_changes(&self, view: &View) {
         let Inner { led, change_tracking, runtime, .. } = &*self.inner;
         let Some(mut guard) = change_tracking.try_lock_owned() else { return };
@@ -192,7 +193,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         });
     }
 
-    /// Builds a report of the changed regions, or of all. Also returns the locks that are old enough to be abandoned.
+    /// Builds a report of the changed regions, or of all. Also returns the locks that are old enough to be
+    /// abandoned.
     fn build_report(&self, view: &View, are_all: bool) -> (Report, Vec<Locked>) {
         let Inner { led, .. } = &*self.inner;
         let time = self.inner.time.load(Ordering::Relaxed);
@@ -274,7 +276,8 @@ impl<R: AsyncRuntime, L: Logs, T: Transport> Server<R, L, T> {
         }
     }
 
-    /// Executes an order in the background. Ignores it if the region has one in flight or has not been reported.
+    /// Executes an order in the background. Ignores it if the region has one in flight or has not been
+    /// reported.
     fn execute(&self, group: GroupId, order: Order) {
         let Inner { host, runtime, led, .. } = &*self.inner;
         let Some(raft) = host.get(group) else { return };

@@ -1,6 +1,7 @@
 //! Validates the commands of clients, assigns commit timestamps, and logs them.
 //!
-//! The leader makes these checks before it logs a command. A check during apply would make replicas of different releases diverge.
+//! The leader makes these checks before it logs a command. A check during apply would make replicas of
+//! different releases diverge.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +19,8 @@ use crate::replicas::Logs;
 use crate::transaction::{Refusal, Write};
 use crate::versions::{SPAN, Timestamp};
 
-/// A one-phase write in flight. Readers of its keys wait for it, so it must finish even if its client disconnects.
+/// A one-phase write in flight. Readers of its keys wait for it, so it must finish even if its client
+/// disconnects.
 pub(super) struct Proposal(BoxFuture<'static, Result<Answer, Failure>>);
 
 /// Sends an unfinished proposal to a background task when dropped.

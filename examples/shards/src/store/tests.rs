@@ -31,8 +31,8 @@ fn store_with(replicas: Vec<Replica>, rows: Vec<(u64, Row)>) -> Store {
     store
 }
 
-/// Region 7 applies the merge of region 8. The local replica of region 8 lags, and still has the keys that it split off
-/// to region 9. It needs them when it applies that split.
+/// Region 7 applies the merge of region 8. The local replica of region 8 lags, and still has the keys that it
+/// split off to region 9. It needs them when it applies that split.
 #[test]
 fn lagging_replica_keeps_its_rows_when_a_merge_claims_its_range() {
     let lagging = replica(region(8, "d", "z"), 1);

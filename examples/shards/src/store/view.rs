@@ -93,9 +93,9 @@ impl View {
 
     /// A replica's region and members. They are applied and therefore committed, but may be stale.
     ///
-    /// `None` before the replica has applied its first membership, when the region would appear under-replicated. Also
-    /// `None` during joint consensus, when a replica and its replacement are both members and the region would appear
-    /// over-replicated.
+    /// `None` before the replica has applied its first membership, when the region would appear
+    /// under-replicated. Also `None` during joint consensus, when a replica and its replacement are both
+    /// members and the region would appear over-replicated.
     pub(crate) fn placed(&self, group: GroupId, replica: &Replica) -> io::Result<Option<Placed>> {
         let MembershipAt { log_id, membership } = self.applied(group)?.membership;
         if membership.nodes().is_empty() || membership.is_joint() {
@@ -127,8 +127,8 @@ impl View {
         hosts.map_or_else(|| Ok(Vec::new()), |hosts| decode(hosts.value()))
     }
 
-    /// The split key of a region, and the bytes before it: `key` if given, otherwise the key that halves the data.
-    /// `None` if all keys would be on one side.
+    /// The split key of a region, and the bytes before it: `key` if given, otherwise the key that halves the
+    /// data. `None` if all keys would be on one side.
     pub(crate) fn border(&self, replica: &Replica, key: Option<&Key>) -> io::Result<Option<(Key, u64)>> {
         let Some((key, mut bytes)) = self.split_key_of_versions(replica, key)? else { return Ok(None) };
         // A lock holds the value of its transaction.
@@ -157,8 +157,8 @@ impl View {
         Ok(border)
     }
 
-    /// Calls `visit` with each key of a region and the bytes before it, until it returns `false`. Returns the bytes
-    /// before the stop.
+    /// Calls `visit` with each key of a region and the bytes before it, until it returns `false`. Returns the
+    /// bytes before the stop.
     fn for_each_key(&self, replica: &Replica, mut visit: impl FnMut(&[u8], u64) -> bool) -> io::Result<u64> {
         let (space, region) = (replica.space, &replica.region);
         let range = (space, region.start.as_slice(), 0)..=(space, LAST_KEY, u64::MAX);
@@ -225,8 +225,8 @@ pub(super) fn replicas(
     .collect()
 }
 
-/// About `bytes_max` bytes of a region's rows, starting after the row `after`, and at least one row if any remain.
-/// Versions come first, then locks, then rollback marks.
+/// About `bytes_max` bytes of a region's rows, starting after the row `after`, and at least one row if any
+/// remain. Versions come first, then locks, then rollback marks.
 pub(super) fn rows(
     (versions, locks, marks): (
         &impl ReadableTable<VersionTable, &'static [u8]>,

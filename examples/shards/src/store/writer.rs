@@ -1,7 +1,9 @@
-//! Runs the jobs of all replicas in the transactions of a [`GroupCommit`](openconsensus_redb::group_commit::GroupCommit).
+//! Runs the jobs of all replicas in the transactions of a
+//! [`GroupCommit`](openconsensus_redb::group_commit::GroupCommit).
 //!
-//! A crash undoes every commit since the last durable one, so only durable commits need each replica's applied state. In between it stays in
-//! memory, which saves rewriting a row with the membership for every batch.
+//! A crash undoes every commit since the last durable one, so only durable commits need each replica's
+//! applied state. In between it stays in memory, which saves rewriting a row with the membership for every
+//! batch.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,8 +17,8 @@ use redb::{Database, WriteTransaction};
 use super::{Tables, View};
 use crate::Shard;
 
-/// The database is fsynced after this idle time, or after `SYNC_CHANGES` jobs. That writes every dirty page, and blocks
-/// all writes.
+/// The database is fsynced after this idle time, or after `SYNC_CHANGES` jobs. That writes every dirty page,
+/// and blocks all writes.
 pub(super) const SYNC_IDLE: Duration = Duration::from_millis(200);
 const SYNC_CHANGES: usize = 100_000;
 
@@ -64,7 +66,8 @@ impl Shared {
     }
 }
 
-/// Stops the store if `error` reports corrupt or undecodable data. A job that failed halfway is then not committed.
+/// Stops the store if `error` reports corrupt or undecodable data. A job that failed halfway is then not
+/// committed.
 pub(super) fn report(fault: &Fault, error: &io::Error) {
     if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Unsupported) {
         fault.set(error);
@@ -129,8 +132,8 @@ impl Committer for Writer {
             (Ok(()), None) => self.shared.deferred().clear(),
             (Err(_), _) => {}
         }
-        // Drop the kind of a disk error: after `StorageFull`, a replica would assume that its state is unchanged and
-        // keep running.
+        // Drop the kind of a disk error: after `StorageFull`, a replica would assume that its state is
+        // unchanged and keep running.
         let fail =
             |error: &io::Error| self.shared.fault.check().and(Err(io::Error::other(error.to_string())));
         for complete in self.completions.drain(..) {
@@ -140,7 +143,8 @@ impl Committer for Writer {
 }
 
 impl Drop for Writer {
-    /// Closing the database makes all commits durable. If the applied states could not be written first, it must stay open, as in a crash.
+    /// Closing the database makes all commits durable. If the applied states could not be written first, it
+    /// must stay open, as in a crash.
     fn drop(&mut self) {
         if !self.shared.deferred().is_empty() {
             std::mem::forget(self.shared.database.clone());

@@ -277,8 +277,9 @@ fn one_phase_commit_respects_conflicts_and_locks() {
     });
 }
 
-/// A paused host delays a one-phase commit. Meanwhile the region splits, the client retries in two phases, and a reader
-/// rolls the transaction back. The client has seen it fail, so the delayed command must not apply.
+/// A paused host delays a one-phase commit. Meanwhile the region splits, the client retries in two phases,
+/// and a reader rolls the transaction back. The client has seen it fail, so the delayed command must not
+/// apply.
 #[test]
 fn one_phase_commit_after_rollback_is_rejected() {
     with_rows(|rows| {

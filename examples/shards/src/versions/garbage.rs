@@ -1,6 +1,7 @@
 //! Finds the versions that no snapshot needs, and removes them.
 //!
-//! The search may read a whole region, so it is separate from the removal, which occupies the database's only writer.
+//! The search may read a whole region, so it is separate from the removal, which occupies the database's only
+//! writer.
 
 use std::io;
 
@@ -17,8 +18,8 @@ where
     V: ReadableTable<VersionTable, &'static [u8]>,
     L: ReadableTable<LockTable, &'static [u8]>,
 {
-    /// Finds about `limit` versions that no snapshot at `before` or later needs. Skips the keys before `next`, which must have no such
-    /// versions, and advances it.
+    /// Finds about `limit` versions that no snapshot at `before` or later needs. Skips the keys before
+    /// `next`, which must have no such versions, and advances it.
     pub(crate) fn find_garbage(
         &self,
         (from, to): (&[u8], &[u8]),
@@ -40,7 +41,8 @@ where
             if before < !inverted {
                 continue;
             }
-            // A key's first such version is the one that a snapshot at `before` reads. It stays, unless it is a deletion.
+            // A key's first such version is the one that a snapshot at `before` reads. It stays, unless it is
+            // a deletion.
             if seen.as_deref() == Some(key) {
                 garbage.push((key.into(), inverted));
                 continue;

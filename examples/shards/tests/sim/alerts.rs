@@ -1,4 +1,5 @@
-//! Causes a fault for each rule of `alerts.yml`, and has `promtool` evaluate the rules on the scraped samples.
+//! Causes a fault for each rule of `alerts.yml`, and has `promtool` evaluate the rules on the scraped
+//! samples.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -29,8 +30,8 @@ struct Cases {
 }
 
 impl Cases {
-    /// Expects exactly one alert of each of `rules`, among those with these further label matchers, if `metrics` last for 11 minutes.
-    /// Without `rules`, it expects no alert that matches.
+    /// Expects exactly one alert of each of `rules`, among those with these further label matchers, if
+    /// `metrics` last for 11 minutes. Without `rules`, it expects no alert that matches.
     fn add(&mut self, metrics: &str, days_ahead: u64, matchers: &str, rules: &[&str]) {
         // The clock of promtool starts at 0.
         let now = (UNIX_EPOCH.elapsed().unwrap().as_secs() + days_ahead * 86_400) as f64;

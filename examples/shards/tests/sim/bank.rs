@@ -25,8 +25,8 @@ fn encode_amount(amount: u64) -> Option<Vec<u8>> {
     Some(format!("{amount:200}").into_bytes())
 }
 
-/// Runs random transfers, each of which also increments the client's counter. Returns how many committed, and how many
-/// have an unknown outcome.
+/// Runs random transfers, each of which also increments the client's counter. Returns how many committed, and
+/// how many have an unknown outcome.
 async fn move_money(world: &World, number: u64) -> (u64, u64) {
     let (client, runtime) = (world.client(), world.hosts.world().clone());
     let mut random = runtime.generator();

@@ -132,8 +132,8 @@ fn idle_regions_survive_the_wipe_of_one_host_after_another() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// The operator restarts the first host with `--join` only if a message says so. It then loses its disk in a power failure,
-/// and boots first with the command that it had.
+/// The operator restarts the first host with `--join` only if a message says so. It then loses its disk in a
+/// power failure, and boots first with the command that it had.
 #[test]
 fn a_wiped_first_host_bootstraps_no_second_deployment() {
     async fn run(sim: &Sim) {

@@ -33,7 +33,8 @@ fn short_retention(seconds: u64) -> Goals {
     Goals { kept_for: Duration::from_secs(seconds), ..Goals::default() }
 }
 
-/// Waits until GC has passed a snapshot. Each read holds it for `period` seconds, so the reads are further apart.
+/// Waits until GC has passed a snapshot. Each read holds it for `period` seconds, so the reads are further
+/// apart.
 async fn until_collected(world: &World, read: impl AsyncFn() -> Result<Option<Vec<u8>>, Error>, period: u64) {
     for _ in 0..3 {
         world.hosts.world().let_pass(Duration::from_secs(2 * period + 3)).await;
@@ -64,7 +65,8 @@ fn a_snapshot_lacks_every_put_that_starts_after_it() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Clients that share nothing take turns to write increasing numbers. Every snapshot must hold a prefix of those writes.
+/// Clients that share nothing take turns to write increasing numbers. Every snapshot must hold a prefix of
+/// those writes.
 #[test]
 #[ignore = "needs a long run"]
 fn snapshots_respect_the_order_of_completed_writes_under_faults() {

@@ -36,7 +36,8 @@ use world::World;
 
 const REPEAT: &str = "cargo test -p shards --test sim -- --include-ignored";
 
-/// Runs a scenario once. With `SEED` or `SEEDS` set it runs those seeds, and repeats the first to check determinism.
+/// Runs a scenario once. With `SEED` or `SEEDS` set it runs those seeds, and repeats the first to check
+/// determinism.
 fn scenario(simulation: impl Fn(&Sim)) {
     if ["SEED", "SEEDS"].iter().any(|name| std::env::var_os(name).is_some()) {
         for_seeds(REPEAT, 1, simulation);

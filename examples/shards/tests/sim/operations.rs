@@ -53,7 +53,8 @@ impl Site {
         host
     }
 
-    /// Starts host 1 on a new port, so that it admits others. It first bootstraps a deployment, unless `dir` exists.
+    /// Starts host 1 on a new port, so that it admits others. It first bootstraps a deployment, unless `dir`
+    /// exists.
     fn first_host(&self, dir: &str) -> Host {
         if !self.0.path().join(dir).exists() {
             drop(self.serve(&format!("1 --data-dir {dir}"), None));
@@ -63,7 +64,8 @@ impl Site {
         Host::spawn(&mut self.command(&line))
     }
 
-    /// Starts or restarts three hosts in the directories `PREFIX1` to `PREFIX3`, and waits until all groups have three healthy voters.
+    /// Starts or restarts three hosts in the directories `PREFIX1` to `PREFIX3`, and waits until all groups
+    /// have three healthy voters.
     fn three_hosts(&self, prefix: &str) -> [Host; 3] {
         let first = self.first_host(&format!("{prefix}1"));
         let [second, third] =

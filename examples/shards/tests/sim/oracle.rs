@@ -48,8 +48,8 @@ impl Oracle {
 
     /// Each key is in at most one open region. Otherwise two regions could accept writes to it.
     ///
-    /// A region can be closed, merged and deleted between two checks, so only those that are `stored` on some host
-    /// count.
+    /// A region can be closed, merged and deleted between two checks, so only those that are `stored` on some
+    /// host count.
     fn check_regions(&self, stored: &BTreeSet<GroupId>) {
         let is_open =
             |region: &&Region| 0 < region.version && !region.is_closed && stored.contains(&region.id);

@@ -122,7 +122,8 @@ fn a_copy_of_a_running_host_stops() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// The start of a region's log has memberships that do not name a new replica, and the directory may not know of its addition yet.
+/// The start of a region's log has memberships that do not name a new replica, and the directory may not know
+/// of its addition yet.
 #[test]
 #[ignore = "needs a long run"]
 fn a_replica_that_is_catching_up_is_deleted_only_once_its_removal_is_committed() {

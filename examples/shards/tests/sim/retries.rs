@@ -227,7 +227,8 @@ fn every_key_of_a_batch_is_written_exactly_once() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Applies the first request, drops its response and splits the region at `b`. Later it rejects the chosen commands.
+/// Applies the first request, drops its response and splits the region at `b`. Later it rejects the chosen
+/// commands.
 struct SplitAfterFirst {
     cluster: Cluster,
     rejects: fn(&Command) -> bool,
@@ -261,7 +262,8 @@ fn a_batch_that_was_applied_is_never_reported_as_not_applied() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Returns the result of a transaction whose one-phase commit is applied but not acknowledged, and its true commit timestamp.
+/// Returns the result of a transaction whose one-phase commit is applied but not acknowledged, and its true
+/// commit timestamp.
 async fn commit_across_split(sim: &Sim, rejects: fn(&Command) -> bool) -> (Result<u64, Error>, u64) {
     let (world, cluster) = Cluster::start(sim).await;
     let (client, faults) = client(&world, SplitAfterFirst { cluster, rejects });
@@ -290,7 +292,8 @@ fn a_transaction_retried_across_a_split_returns_its_true_commit_timestamp() {
     });
 }
 
-/// Older clients combine written and unwritten keys under one writer id. Older replicas skip such an entry, so all replicas must.
+/// Older clients combine written and unwritten keys under one writer id. Older replicas skip such an entry,
+/// so all replicas must.
 #[test]
 fn a_host_does_not_acknowledge_a_retry_whose_keys_it_skips() {
     async fn run(sim: &Sim) {
@@ -309,7 +312,8 @@ fn a_host_does_not_acknowledge_a_retry_whose_keys_it_skips() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Delays the first request and splits the region at `b`. Delivers that request after the first successful one, and a merge.
+/// Delays the first request and splits the region at `b`. Delivers that request after the first successful
+/// one, and a merge.
 struct DelayFirst {
     cluster: Cluster,
     is_first: bool,
@@ -345,7 +349,8 @@ fn a_delayed_copy_of_a_divided_batch_changes_nothing_after_a_merge() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Splits the region at `b` under the first request, and holds that request for `delay`. The directory does not learn of the split.
+/// Splits the region at `b` under the first request, and holds that request for `delay`. The directory does
+/// not learn of the split.
 struct SplitUnderFirst {
     cluster: Cluster,
     delay: Duration,

@@ -33,7 +33,8 @@ async fn leader(client: &SimClient, region: GroupId) -> Option<u64> {
     }
 }
 
-/// Waits until `host` leads the region, or without `is_wanted` until another host does. Returns the leader's host.
+/// Waits until `host` leads the region, or without `is_wanted` until another host does. Returns the leader's
+/// host.
 pub(crate) async fn until_leader(world: &World, region: GroupId, host: u64, is_wanted: bool) -> u64 {
     let client = world.client();
     for _ in 0..300 {
@@ -236,9 +237,9 @@ fn gc_removes_old_versions_and_rejects_old_snapshots() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A client gets no response and retries. Without snapshot reads, the region's timestamps might not advance, and GC
-/// would remove each version as soon as it is overwritten. The retry would then find no trace of its first copy, and
-/// overwrite later writes.
+/// A client gets no response and retries. Without snapshot reads, the region's timestamps might not advance,
+/// and GC would remove each version as soon as it is overwritten. The retry would then find no trace of its
+/// first copy, and overwrite later writes.
 #[test]
 fn retried_write_is_deduplicated_in_region_without_snapshot_reads() {
     async fn run(sim: &Sim) {
@@ -272,8 +273,8 @@ fn retried_write_is_deduplicated_in_region_without_snapshot_reads() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A client reads another's write, and then writes in a region whose timestamps lag. An earlier snapshot must not see
-/// the second write without the first.
+/// A client reads another's write, and then writes in a region whose timestamps lag. An earlier snapshot must
+/// not see the second write without the first.
 #[test]
 fn snapshots_respect_causality_across_regions() {
     async fn run(sim: &Sim) {
@@ -370,8 +371,8 @@ fn a_client_that_knows_any_host_finds_the_directory() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Until all hosts have reported to a new leader of the directory, some seem idle or dead. If it balanced on that view,
-/// it could transfer the directory's own leadership, and each next leader would do the same.
+/// Until all hosts have reported to a new leader of the directory, some seem idle or dead. If it balanced on
+/// that view, it could transfer the directory's own leadership, and each next leader would do the same.
 #[test]
 #[ignore = "needs a long run"]
 fn new_directory_leader_moves_nothing_until_all_hosts_report() {
@@ -402,7 +403,8 @@ fn new_directory_leader_moves_nothing_until_all_hosts_report() {
             until_idle().await;
             let now = directory(&client).await;
             for region in before.regions.keys() {
-                // Balancing never moves a leader's replica, so that of the directory's first leader, host 1, may move now.
+                // Balancing never moves a leader's replica, so that of the directory's first leader, host 1,
+                // may move now.
                 let stays = |host| hosts_of(&now, *region).contains(&host) || (*region, host) == (0, 1);
                 assert!(hosts_of(&before, *region).into_iter().all(stays), "region {region} has moved");
             }
@@ -480,8 +482,8 @@ fn empty_regions_merge_into_one() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A split creates its new replica when it is applied. If a snapshot replaces that entry, the new region must still get
-/// a replica on that host.
+/// A split creates its new replica when it is applied. If a snapshot replaces that entry, the new region must
+/// still get a replica on that host.
 #[test]
 #[ignore = "needs a long run"]
 fn lagging_host_gets_snapshots_of_old_and_split_off_regions() {
@@ -577,8 +579,8 @@ fn split_requires_current_region_version() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// Hosts restart with their original flags, although the first host has been drained. Host 1 must start without its
-/// bootstrap replicas, and the others must find the directory elsewhere.
+/// Hosts restart with their original flags, although the first host has been drained. Host 1 must start
+/// without its bootstrap replicas, and the others must find the directory elsewhere.
 #[test]
 fn restarted_hosts_find_directory_after_first_host_is_drained() {
     async fn run(sim: &Sim) {
@@ -630,8 +632,8 @@ fn client_tries_other_hosts_after_stale_redirect() {
     scenario(|sim| sim.run(run(sim)));
 }
 
-/// A leader invites a replica to a host, and loses its leadership before the host responds. That orphan must not block
-/// later replicas of the region there.
+/// A leader invites a replica to a host, and loses its leadership before the host responds. That orphan must
+/// not block later replicas of the region there.
 #[test]
 fn orphaned_replica_does_not_block_a_new_one() {
     async fn run(sim: &Sim) {

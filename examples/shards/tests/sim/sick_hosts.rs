@@ -141,7 +141,8 @@ enum Source {
     Snapshot,
 }
 
-/// Moves a replica of a region, applies `fault` to the target host while it copies, and then asks for a leadership transfer.
+/// Moves a replica of a region, applies `fault` to the target host while it copies, and then asks for a
+/// leadership transfer.
 async fn next_order_runs_despite(sim: &Sim, source: Source, fault: impl AsyncFnOnce(&World, u64)) {
     let world = two_regions(sim, 4, Goals::default()).await;
     pass(&world, 3000).await;

@@ -17,7 +17,8 @@ mod membership;
 /// How long faults are injected.
 const FAULT_DURATION: Duration = Duration::from_secs(4);
 
-/// Puts and scans while faults are injected. Each scan must return exactly this client's puts. Returns their number.
+/// Puts and scans while faults are injected. Each scan must return exactly this client's puts. Returns their
+/// number.
 async fn put_and_scan(world: &World, number: u64) -> u64 {
     let (client, runtime) = (world.client(), world.hosts.world().clone());
     let mut random = runtime.generator();
@@ -71,7 +72,8 @@ async fn partition(world: &World) {
     }
 }
 
-/// Removes random voters, including leaders, down to one. The scheduler adds new ones. Continues until a removal has succeeded.
+/// Removes random voters, including leaders, down to one. The scheduler adds new ones. Continues until a
+/// removal has succeeded.
 async fn remove_voters(world: &World) {
     let runtime = world.hosts.world();
     let (mut random, mut has_removed, end) = (runtime.generator(), false, runtime.elapsed() + FAULT_DURATION);

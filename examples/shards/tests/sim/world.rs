@@ -222,8 +222,9 @@ impl World {
         }
     }
 
-    /// Copies the disk of `host`. The returned function starts a second process on the copy, which advertises the given address. Raft
-    /// messages for `host` still reach the first process, and so do requests if the address is taken.
+    /// Copies the disk of `host`. The returned function starts a second process on the copy, which advertises
+    /// the given address. Raft messages for `host` still reach the first process, and so do requests if the
+    /// address is taken.
     pub(crate) fn copy(&self, host: u64) -> impl AsyncFnOnce(&str) -> SimServer {
         let (disk, logs) = lock(&self.disks)[&host].clone();
         let replicas = Replicas::new(Store::simulated(disk.after_power_loss()).unwrap(), logs.copy());

@@ -1,4 +1,5 @@
-//! Processes import a database, start from a backup or the data of a release, and survive kills while writes are in flight.
+//! Processes import a database, start from a backup or the data of a release, and survive kills while writes
+//! are in flight.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -154,7 +155,8 @@ fn each_acknowledged_write_is_applied_once_across_kills() {
     let mut nodes = [0, 1, 2].map(start);
     assert_eq!(call(&mut nodes[0], &format!("init {}", addresses.join(" "))), "initialized");
 
-    // Each node is killed twice, and so is at least one leader. A version counts the writes that were applied.
+    // Each node is killed twice, and so is at least one leader. A version counts the writes that were
+    // applied.
     let mut written = 0;
     for (victim, client) in [(0, 1), (1, 2), (2, 0), (0, 2), (1, 0), (2, 1)] {
         let versions = written + 1..=written + WRITES_PER_ROUND;

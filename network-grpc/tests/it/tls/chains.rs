@@ -13,7 +13,8 @@ const POSITIONS: [&str; 3] = ["root", "intermediate", "leaf"];
 
 type Change = fn(&mut CertificateParams);
 
-/// A change, and whether the chain is valid with it at each of the `POSITIONS`. `None` where it does not apply.
+/// A change, and whether the chain is valid with it at each of the `POSITIONS`. `None` where it does not
+/// apply.
 const CHANGES: [(&str, Change, [Option<bool>; 3]); 13] = [
     ("intact", |_| {}, [Some(true), None, None]),
     ("expired", |it| it.not_after = date_time_ymd(2020, 1, 1), [Some(false); 3]),
@@ -73,8 +74,8 @@ fn cases() -> Vec<Case> {
                 TestCa(CertifiedIssuer::signed_by(middle, KeyPair::generate().unwrap(), &root.0).unwrap());
             let (cert, key) = middle.sign(CLUSTER, 1, change_at("leaf"));
             let ca = root.pem() + &root.revoke(REVOKED) + &middle.revoke(REVOKED);
-            // The third case tries to reverse the result: a valid chain loses its intermediate, and an invalid one has
-            // it twice.
+            // The third case tries to reverse the result: a valid chain loses its intermediate, and an
+            // invalid one has it twice.
             for (presented, in_ca_file) in [(true, false), (false, true), (!is_valid, !is_valid)] {
                 let with_middle = |text: &str, has: bool| text.to_owned() + &middle.pem().repeat(has.into());
                 cases.push(Case {

@@ -71,7 +71,8 @@ async fn echo(shape: Shape) {
         .with_tls(files.short_lived_tls())
         .with_keepalive(Duration::from_millis(100), Duration::from_millis(1500));
     let endpoint = Endpoint::from_shared(format!("http://{}", tunnel.address)).unwrap();
-    // The response fits into the window, and the client sends a window update after the server has written all of it.
+    // The response fits into the window, and the client sends a window update after the server has written
+    // all of it.
     let endpoint = endpoint.initial_stream_window_size(800_000);
     let data = Bytes::from(vec![7; 750_000]);
     let call = async || -> Result<Bytes, Box<dyn std::error::Error>> {
@@ -80,7 +81,8 @@ async fn echo(shape: Shape) {
         let (request, codec) = (Request::new(data.clone()), ProstCodec::<Bytes, Bytes>::default());
         Ok(client.unary(request, "/Echo/Echo".parse()?, codec).await?.into_inner())
     };
-    // The server also closes a connection that starts no call within the keepalive timeout, as on a busy machine.
+    // The server also closes a connection that starts no call within the keepalive timeout, as on a busy
+    // machine.
     let deadline = tokio::time::Instant::now() + DEADLINE;
     let mut echoed = call().await;
     while !echo.is_called.load(Ordering::SeqCst) && tokio::time::Instant::now() < deadline {

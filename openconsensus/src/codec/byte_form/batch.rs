@@ -48,7 +48,8 @@ impl BatchWriter {
         Ok(())
     }
 
-    /// Like [`push`](Self::push), but returns the records of an append. The caller must send them next, and need not copy them for that.
+    /// Like [`push`](Self::push), but returns the records of an append. The caller must send them next, and
+    /// need not copy them for that.
     ///
     /// # Errors
     ///
@@ -148,7 +149,8 @@ impl Iterator for BatchReader {
 }
 
 impl RawMessage {
-    /// The size of a message with entries, and otherwise 0. Decoded entries share the batch's buffer, and keep all of it in memory.
+    /// The size of a message with entries, and otherwise 0. Decoded entries share the batch's buffer, and
+    /// keep all of it in memory.
     pub fn shared_bytes(&self) -> usize {
         if matches!(self.number, APPEND | WRITE_REQUEST) { self.rest.len() } else { 0 }
     }

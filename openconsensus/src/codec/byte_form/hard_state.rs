@@ -1,4 +1,5 @@
-//! The versions of the byte forms that contain a hard state. Each is the previous one, followed by the fields that it adds.
+//! The versions of the byte forms that contain a hard state. Each is the previous one, followed by the fields
+//! that it adds.
 
 use bytes::Bytes;
 

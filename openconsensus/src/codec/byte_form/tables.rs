@@ -1,7 +1,8 @@
 //! The fields and variant numbers of each type in the byte form.
 //!
-//! These tables are the format. A later release can add a message, which takes the next number, or append a field to a message. Older
-//! peers ignore both. Any other change needs a new version, which only the values that use the change may have.
+//! These tables are the format. A later release can add a message, which takes the next number, or append a
+//! field to a message. Older peers ignore both. Any other change needs a new version, which only the values
+//! that use the change may have.
 
 use anyerror::AnyError;
 use bytes::Bytes;
@@ -51,7 +52,8 @@ macro_rules! enums {
     )*};
 }
 
-/// The same for `Body`, whose number is part of a message's header. A number that is not listed means [`Body::Unknown`].
+/// The same for `Body`, whose number is part of a message's header. A number that is not listed means
+/// [`Body::Unknown`].
 macro_rules! bodies {
     ($($number:literal $variant:ident $({ $($field:ident),+ })? $(($inner:ident))?),+ $(,)?) => {
         impl<C: TypeConfig> Body<C> {
@@ -118,7 +120,8 @@ converted! {
     DeploymentId as u128: |id| id.bits(), Self::new;
     f32 as u32: |number| number.to_bits(), Self::from_bits;
     StateDigest as u128: |digest| digest.bits(), Self::from_bits;
-    // Its fields are private, so only its text survives. It occurs in `Fatal`, and a node that has failed sends no message.
+    // Its fields are private, so only its text survives. It occurs in `Fatal`, and a node that has failed
+    // sends no message.
     AnyError as String: Self::to_string, Self::error;
 }
 

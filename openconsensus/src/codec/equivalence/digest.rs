@@ -1,15 +1,15 @@
 //! A hash of a value's trace, in four lanes of 64 bits. It needs no buffer, and stays in registers.
 //!
-//! It detects the mistakes of a codec. It does not resist an attacker, who could only get a command accepted in its decoded form, which
-//! every node then applies alike.
+//! It detects the mistakes of a codec. It does not resist an attacker, who could only get a command accepted
+//! in its decoded form, which every node then applies alike.
 
 use super::sinks::Sink;
 
 /// 2^64 divided by the golden ratio.
 const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15;
 
-/// The words go to the lanes in turn, so that their multiplications overlap. A CRC would be as fast, but misses any change of a
-/// record that ends in its own CRC.
+/// The words go to the lanes in turn, so that their multiplications overlap. A CRC would be as fast, but
+/// misses any change of a record that ends in its own CRC.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Digest([u64; 4]);
 

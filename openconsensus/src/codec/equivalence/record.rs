@@ -7,7 +7,8 @@ const FIRST_BYTES: usize = 512;
 /// The room that it has after growing.
 const SPARE_BYTES: usize = 4096;
 
-/// A buffer that takes a scalar with plain stores. Without LTO, the copy of a slice calls `memcpy`, even for one byte.
+/// A buffer that takes a scalar with plain stores. Without LTO, the copy of a slice calls `memcpy`, even for
+/// one byte.
 pub(super) struct Record {
     buffer: Vec<u8>,
     length: usize,

@@ -57,7 +57,8 @@ pub(super) fn read_back_node<C: TypeConfig>(
     let original = Membership::of_voters(inserted([(id, node.clone())]));
     let (bytes, decoded) = round_trip(&original)?;
     match decoded.node(id) {
-        // A hash map changes the bytes but not the value; a skipped field changes the value but not the bytes.
+        // A hash map changes the bytes but not the value; a skipped field changes the value but not the
+        // bytes.
         Some(read) if read == node || round_trip(&decoded)?.0 == bytes => Ok(read.clone()),
         _ => Err(CodecError(format!("`{:?}` is read back as `{:?}`", original.nodes(), decoded.nodes()))),
     }
@@ -70,7 +71,8 @@ fn check<C: TypeConfig>(round_trip: RoundTrip<C>, original: &Membership<C>) -> R
     let mut keeps_nodes = nodes.keys().eq(read.nodes.keys());
     for ((id, node), read) in nodes.iter().zip(read.nodes.values()) {
         if node != read {
-            // A skipped field may get another value at each decoding, so only a node that survives alone shows a loss here.
+            // A skipped field may get another value at each decoding, so only a node that survives alone
+            // shows a loss here.
             keeps_nodes &= !read_back_node(round_trip, *id, node).is_ok_and(|alone| alone == *node);
         }
     }

@@ -1,4 +1,5 @@
-//! Tests of what one type reads from the MessagePack of another: generated pairs of types, and serde's attributes.
+//! Tests of what one type reads from the MessagePack of another: generated pairs of types, and serde's
+//! attributes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -80,7 +81,8 @@ impl Type {
         }
     }
 
-    /// Renames, aliases, adds, removes, nests or reorders some fields, and narrows some collections. A struct never reuses a name.
+    /// Renames, aliases, adds, removes, nests or reorders some fields, and narrows some collections. A struct
+    /// never reuses a name.
     fn change(&mut self, rng: &mut Rng) {
         let fields = match self {
             Self::Scalar => return,
@@ -110,7 +112,8 @@ impl Type {
         }
     }
 
-    /// Collects the values that this type has no field for, and the defaults of the fields that `stored` lacks.
+    /// Collects the values that this type has no field for, and the defaults of the fields that `stored`
+    /// lacks.
     fn compare(&self, stored: &Value, dropped: &mut Vec<Value>, added: &mut Vec<Value>) {
         match (self, stored) {
             (Self::Set(_), Value::Array(all)) if (1..all.len()).any(|at| all[..at].contains(&all[at])) => {
@@ -237,7 +240,8 @@ impl<'de> Deserialize<'de> for Generated {
     }
 }
 
-/// Decodes `stored` as a command of type `$type`, whose writer had schema version `$writer`. The reader has version 2.
+/// Decodes `stored` as a command of type `$type`, whose writer had schema version `$writer`. The reader has
+/// version 2.
 macro_rules! read {
     ($type:ty, $stored:expr, $writer:expr) => {{
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -88,7 +88,8 @@ impl FakeRuntime {
         }
     }
 
-    /// Runs all tasks and `future` until it resolves. Returns `None` if nothing can make progress before that.
+    /// Runs all tasks and `future` until it resolves. Returns `None` if nothing can make progress before
+    /// that.
     pub(crate) fn run_until<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = Box::pin(future);
         let waker = Waker::from(self.woken.clone());

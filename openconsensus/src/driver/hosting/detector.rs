@@ -23,7 +23,8 @@ pub struct Detector<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Detector<C> {
-    /// The detector of node `id`, whose minimum election timeout is `timeout`. `incarnation` must change at every start.
+    /// The detector of node `id`, whose minimum election timeout is `timeout`. `incarnation` must change at
+    /// every start.
     pub fn new(id: C::NodeId, incarnation: u64, timeout: Duration, now: Instant) -> Self {
         let identity = HostIdentity { deployment: DeploymentId::NONE, store: StoreId::NONE, incarnation };
         let state = HostState::new(Monitor::new(C::host(id), identity, timeout, now));
@@ -42,7 +43,8 @@ impl<C: TypeConfig> Detector<C> {
         self.presence.after_visit(now, engine);
     }
 
-    /// Call once per heartbeat interval. Passes each message and its host to `send`, and returns the inputs for the engine.
+    /// Call once per heartbeat interval. Passes each message and its host to `send`, and returns the inputs
+    /// for the engine.
     pub fn tick(&mut self, now: Instant, mut send: impl FnMut(C::NodeId, Message<C>)) -> Vec<Input<C>> {
         let Actions { send: outgoing, silent, wake, down, up } = lock(&self.state.monitor).tick(now);
         for Outgoing { host, messages, .. } in outgoing {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 
-use crate::driver::shared::log_hold::HostHold;
+use crate::driver::shared::retention::HostRetention;
 use crate::message::{Body, Message, Route};
 use crate::sync::lock;
 use crate::types::{GroupId, Recipient, TypeConfig};
@@ -29,7 +29,7 @@ pub(crate) struct HostState<C: TypeConfig> {
     /// By peer host.
     windows: Mutex<BTreeMap<C::NodeId, Window<C>>>,
     /// The log that the groups retain for slow peers and state machines.
-    pub(crate) held_log_bytes: Arc<HostHold>,
+    pub(crate) held_log_bytes: Arc<HostRetention>,
     /// The entries that its leaders have in memory.
     pub(in crate::driver) cached_bytes: AtomicU64,
     /// How many of its nodes work off a backlog.
@@ -45,7 +45,8 @@ pub(crate) struct HostContext<C: TypeConfig> {
     pub(crate) host_state: Arc<HostState<C>>,
 }
 
-/// Whether a node with the application data `own` is left over from another creation of its group than that with `offered`.
+/// Whether a node with the application data `own` is left over from another creation of its group than that
+/// with `offered`.
 pub(crate) fn is_other_creation(own: &[u8], offered: &[u8]) -> bool {
     !own.is_empty() && own != offered
 }

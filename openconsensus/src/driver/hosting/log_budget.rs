@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::config::ValidConfig;
-use crate::driver::shared::log_hold::{LOG_BYTES_MIN, log_share};
+use crate::driver::shared::retention::{LOG_BYTES_MIN, log_share};
 use crate::storage::FreeSpace;
 use crate::types::GroupId;
 

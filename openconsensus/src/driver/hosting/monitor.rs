@@ -19,12 +19,14 @@ pub(super) use peer::HeardAt;
 pub use peer::PeerHost;
 use peer::{Foreign, Peer};
 
-/// The most groups that one tick wakes because of one host. More could delay messages and cause further mismatches.
+/// The most groups that one tick wakes because of one host. More could delay messages and cause further
+/// mismatches.
 const GROUPS_PER_TICK: usize = 512;
-/// Beyond this many peers, the host forgets those that share no group with it, starting with the one that has been silent longest.
+/// Beyond this many peers, the host forgets those that share no group with it, starting with the one that has
+/// been silent longest.
 const PEERS_MAX: usize = 4096;
-/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network repeats
-/// the report while the failure lasts.
+/// For this long after it was reported unreachable, a peer also gets copies on its inbound route. The network
+/// repeats the report while the failure lasts.
 pub(in crate::driver) const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
 /// The fault that a host's heartbeats report while one of its nodes works off a backlog. The writes of its
@@ -43,7 +45,8 @@ pub(super) enum Link {
     Absent,
 }
 
-/// Messages for a host. Without an address, they take its inbound route: the connection that it has opened to this one.
+/// Messages for a host. Without an address, they take its inbound route: the connection that it has opened to
+/// this one.
 pub(crate) struct Outgoing<C: TypeConfig> {
     pub(crate) host: C::NodeId,
     pub(crate) address: Option<C::Node>,
@@ -89,7 +92,8 @@ impl<C: TypeConfig> Monitor<C> {
         self.peers.entry(host).or_insert_with(|| Peer::new(self.ticked_at))
     }
 
-    /// Adds a link. For a quiesced link, returns the shared time at which the peer host was last known to be alive.
+    /// Adds a link. For a quiesced link, returns the shared time at which the peer host was last known to be
+    /// alive.
     pub(super) fn link(
         &mut self,
         now: Instant,
@@ -131,7 +135,8 @@ impl<C: TypeConfig> Monitor<C> {
         }
     }
 
-    /// Handles a message from host `from`. If that host has restarted, returns the replicas that relied on it.
+    /// Handles a message from host `from`. If that host has restarted, returns the replicas that relied on
+    /// it.
     pub(crate) fn receive(&mut self, now: Instant, from: C::NodeId, message: HostMessage) -> Vec<Silent<C>> {
         let local = self.identity.deployment;
         let peer = self.peer(from);
@@ -194,8 +199,8 @@ impl<C: TypeConfig> Monitor<C> {
         }
     }
 
-    /// Whether to deliver the group traffic of host `from`. A foreign host cannot lock out a live peer with the same id; cluster ids
-    /// and the deployment in invitations then separate their messages.
+    /// Whether to deliver the group traffic of host `from`. A foreign host cannot lock out a live peer with
+    /// the same id; cluster ids and the deployment in invitations then separate their messages.
     pub(crate) fn admits(&mut self, from: C::NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return true };
         if peer.is_alive(self.ticked_at, self.timeout) {
@@ -208,8 +213,8 @@ impl<C: TypeConfig> Monitor<C> {
         is_admitted
     }
 
-    /// Logs an invitation from another deployment, and responds with a heartbeat so that its sender logs the conflict
-    /// too.
+    /// Logs an invitation from another deployment, and responds with a heartbeat so that its sender logs the
+    /// conflict too.
     pub(crate) fn reject_invitation(&mut self, from: C::NodeId, other: DeploymentId) {
         let (host, local) = (self.id, self.identity.deployment);
         let peer = self.peer(from);
@@ -250,8 +255,8 @@ impl<C: TypeConfig> Monitor<C> {
     /// Call once per heartbeat interval.
     pub(crate) fn tick(&mut self, now: Instant) -> Actions<C> {
         let (identity, timeout, fault) = (self.identity, self.timeout, self.fault);
-        // After a pause of this process, heartbeats that waited in its sockets appear fresh, although its groups may
-        // have elected new leaders.
+        // After a pause of this process, heartbeats that waited in its sockets appear fresh, although its
+        // groups may have elected new leaders.
         let was_paused = std::mem::replace(&mut self.ticked_at, now) + timeout <= now;
         let mut actions = Actions { send: vec![], silent: vec![], wake: vec![], down: vec![], up: vec![] };
         for (&host, peer) in &mut self.peers {

@@ -11,7 +11,8 @@ use crate::types::{GroupId, LogId, TypeConfig};
 use super::host_context::{HostContext, HostState};
 use super::monitor::{HeardAt, Link};
 
-/// A replica's registration with its host. Drop it when the replica stops, so that the host stops vouching for it.
+/// A replica's registration with its host. Drop it when the replica stops, so that the host stops vouching
+/// for it.
 ///
 /// The hooks run on every visit. They take a lock only if quiescence or the membership has changed.
 pub(crate) struct Presence<C: TypeConfig> {
@@ -63,7 +64,8 @@ impl<C: TypeConfig> Presence<C> {
         }
         links.retain(|(peer, _)| C::host(*peer) != C::host(self.id));
 
-        // Adding a quiesced link counts as evidence that the peer is alive, so a leader does not re-add unchanged ones.
+        // Adding a quiesced link counts as evidence that the peer is alive, so a leader does not re-add
+        // unchanged ones.
         let is_unchanged = |entry: &(C::NodeId, Link), other: &[(C::NodeId, Link)]| {
             leads && matches!(entry.1, Link::Quiesced(_)) && other.contains(entry)
         };

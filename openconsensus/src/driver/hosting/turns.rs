@@ -72,8 +72,8 @@ impl<K: Copy + Ord> Turns<K> {
         self.users.is_empty()
     }
 
-    /// Records the demand of `key`, and returns what it is granted besides. If that is nothing, `waker` says when to call again.
-    /// The default demand ends its use.
+    /// Records the demand of `key`, and returns what it is granted besides. If that is nothing, `waker` says
+    /// when to call again. The default demand ends its use.
     pub(crate) fn update(&mut self, key: K, demand: Demand, limits: Limits, waker: &Waker) -> u64 {
         let new =
             || User { held: 0, granted: 0, wanted: 0, is_long: false, ticket: None, waker: waker.clone() };

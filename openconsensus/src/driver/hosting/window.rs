@@ -12,7 +12,8 @@ use crate::types::{GroupId, TypeConfig};
 
 use super::turns::{Demand, Limits, Turns};
 
-/// A peer that takes this long to acknowledge entries gets all of `inflight_bytes_max`, and a nearer one a proportional part.
+/// A peer that takes this long to acknowledge entries gets all of `inflight_bytes_max`, and a nearer one a
+/// proportional part.
 const FAR: Duration = Duration::from_millis(50);
 
 /// The window is at least this fraction (1/4) of `inflight_bytes_max`.
@@ -44,7 +45,8 @@ impl<C: TypeConfig> Window<C> {
         self.limits = Limits { total, turn: tuning.append_bytes_max.min(total.div_ceil(2)) };
     }
 
-    /// See [`Turns::update`]. One group leaves a turn to the others, because its peer may acknowledge nothing.
+    /// See [`Turns::update`]. One group leaves a turn to the others, because its peer may acknowledge
+    /// nothing.
     pub(in crate::driver) fn update(
         &mut self,
         key: (GroupId, C::NodeId),

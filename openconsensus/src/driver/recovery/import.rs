@@ -24,8 +24,9 @@ use super::repair::{bootstrap_new_cluster, build_snapshot_of, check_codec, check
 /// one of another Raft library, and the new log then continues after it. See
 /// [the guide](crate::guide::state_machine#existing-data).
 ///
-/// If the data is that of one replica, it must have [every committed write](crate::guide::existing_data#importing-one-replica-of-several).
-/// [`import_replica`] checks that, and copies nothing.
+/// If the data is that of one replica, it must have [every committed
+/// write](crate::guide::existing_data#importing-one-replica-of-several). [`import_replica`] checks that, and
+/// copies nothing.
 ///
 /// After an error or interruption, call this again.
 ///
@@ -64,16 +65,19 @@ where
         .await
 }
 
-/// Describes one replica of a stopped cluster, as the first step of a [move in place](crate::guide::existing_data#moving-a-cluster-in-place).
-/// Call it on every replica, and pass all reports to [`import_replica`] on each.
+/// Describes one replica of a stopped cluster, as the first step of a [move in
+/// place](crate::guide::existing_data#moving-a-cluster-in-place). Call it on every replica, and pass all
+/// reports to [`import_replica`] on each.
 ///
-/// `replicas` lists **all** replicas of the old cluster, and `node` is this one's address in the new cluster. The log and the applied
-/// membership must be empty. The state machine needs a [digest](RaftStateMachine::state_digest), and should report the last entry that
-/// it has applied. The call saves a store id in the log, and does not change the state. It can be repeated.
+/// `replicas` lists **all** replicas of the old cluster, and `node` is this one's address in the new cluster.
+/// The log and the applied membership must be empty. The state machine needs a
+/// [digest](RaftStateMachine::state_digest), and should report the last entry that it has applied. The call
+/// saves a store id in the log, and does not change the state. It can be repeated.
 ///
 /// # Errors
 ///
-/// [`RepairError::AlreadyInitialized`] if the stores belong to a cluster, and [`RepairError::Stores`] if one fails or has no digest.
+/// [`RepairError::AlreadyInitialized`] if the stores belong to a cluster, and [`RepairError::Stores`] if one
+/// fails or has no digest.
 pub async fn report_replica<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
@@ -97,11 +101,12 @@ where
     Ok(ReplicaReport { id, node, replicas, store, last, time: applied.time, digest })
 }
 
-/// Makes replica `id` a voter of a new cluster, with the data that `state_machine` already holds, if all replicas have the same.
-/// Call it on every replica, with the [`reports`](report_replica) of all, in place of [`Raft::initialize`](crate::Raft::initialize).
+/// Makes replica `id` a voter of a new cluster, with the data that `state_machine` already holds, if all
+/// replicas have the same. Call it on every replica, with the [`reports`](report_replica) of all, in place of
+/// [`Raft::initialize`](crate::Raft::initialize).
 ///
-/// Then reopen the stores, and start the node. The first election needs every replica; later ones need a quorum. No data is sent.
-/// The call builds a local snapshot, which makes the state durable.
+/// Then reopen the stores, and start the node. The first election needs every replica; later ones need a
+/// quorum. No data is sent. The call builds a local snapshot, which makes the state durable.
 ///
 /// After an error or interruption, call this again, with the same data in the state machine.
 ///
@@ -145,7 +150,8 @@ where
     Ok(cluster)
 }
 
-/// Reads stores that belong to no cluster. It restores no snapshot: one from an abandoned import would replace newer data.
+/// Reads stores that belong to no cluster. It restores no snapshot: one from an abandoned import would
+/// replace newer data.
 async fn inspect<C: TypeConfig>(
     log: &mut impl RaftLogStorage<C>,
     state_machine: &mut impl RaftStateMachine<C>,
@@ -175,7 +181,8 @@ async fn inspect<C: TypeConfig>(
     Ok((state, applied, digest))
 }
 
-/// The entry that stands for the imported state. A leader sends a snapshot only in place of purged entries, so there must be one.
+/// The entry that stands for the imported state. A leader sends a snapshot only in place of purged entries,
+/// so there must be one.
 fn position<C: TypeConfig>(applied: &AppliedState<C>) -> LogId {
     let last = applied.last_applied;
     if last.index == 0 || last.term == 0 {

@@ -1,4 +1,5 @@
-//! Reads a node's stores at its start, and makes the repairs that the engine's [`Recovery`](crate::engine::driving::Recovery) decides.
+//! Reads a node's stores at its start, and makes the repairs that the engine's
+//! [`Recovery`](crate::engine::driving::Recovery) decides.
 
 use std::io;
 use std::ops::Range;
@@ -25,8 +26,8 @@ pub(crate) async fn load<C: TypeConfig>(log: &mut impl RaftLogStorage<C>) -> Res
     state.contradiction().map_or(Ok(state), |contradiction| Err(corruption(contradiction)))
 }
 
-/// Reconciles the log with the state machine, and reads what the engine needs to start. `read_bytes_max` limits each
-/// read of the log. Also returns the size of the snapshot, and a log reader.
+/// Reconciles the log with the state machine, and reads what the engine needs to start. `read_bytes_max`
+/// limits each read of the log. Also returns the size of the snapshot, and a log reader.
 pub(crate) async fn recover<C, R, L, S>(
     id: C::NodeId,
     runtime: &R,
@@ -88,8 +89,8 @@ where
 /// How much of the start of the log recovery caches.
 const CACHED_BYTES: u64 = 64 << 10;
 
-/// A log reader that caches the first entries, so that recovery reads a short log only once. A host may recover
-/// thousands of logs.
+/// A log reader that caches the first entries, so that recovery reads a short log only once. A host may
+/// recover thousands of logs.
 pub(crate) struct CachingReader<C: TypeConfig, D> {
     pub(crate) log: D,
     entries: Entries<C>,
@@ -131,8 +132,8 @@ impl<C: TypeConfig, D: Clone> Clone for CachingReader<C, D> {
     }
 }
 
-/// Returns the applied state, and the last log id and size of the current snapshot. If the state is older than its own snapshot,
-/// as in a volatile state machine after a restart, the snapshot is installed.
+/// Returns the applied state, and the last log id and size of the current snapshot. If the state is older
+/// than its own snapshot, as in a volatile state machine after a restart, the snapshot is installed.
 ///
 /// An unreadable snapshot is ignored, and rebuilt later, only if that certainly loses no data.
 pub(crate) async fn recover_state_machine<C, D, S>(
@@ -150,8 +151,8 @@ where
     let snapshot = match state_machine.current_snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => {
-            // The snapshot's index is unknown. A non-empty state has survived the restart, so it is persistent and
-            // includes everything that the snapshot covers.
+            // The snapshot's index is unknown. A non-empty state has survived the restart, so it is
+            // persistent and includes everything that the snapshot covers.
             let is_needed =
                 applied.last_applied == LogId::ZERO || applied.last_applied.index < log.purged.index;
             let lost = is_needed.then_some("its entries exist nowhere else");
@@ -185,7 +186,8 @@ where
     Ok((meta.applied_state(), meta.last, meta.size_bytes))
 }
 
-/// Handles an unreadable snapshot. The node starts without it, unless `lost` names data that only the snapshot had.
+/// Handles an unreadable snapshot. The node starts without it, unless `lost` names data that only the
+/// snapshot had.
 fn without_snapshot<C: TypeConfig>(
     applied: AppliedState<C>,
     lost: Option<&str>,
@@ -220,8 +222,8 @@ where
     Ok(entries.time())
 }
 
-/// Finds the first entry of each term after `purged` by bisection. Terms never decrease, so a range whose ends have the
-/// same term contains no boundary.
+/// Finds the first entry of each term after `purged` by bisection. Terms never decrease, so a range whose
+/// ends have the same term contains no boundary.
 async fn term_starts<C, D>(reader: &mut D, purged: LogId, last: LogId) -> Result<Vec<LogId>, StartError>
 where
     C: TypeConfig,

@@ -37,37 +37,42 @@ pub struct LatestLog {
 /// [`load`](RaftLogStorage::load). Returns `None` if all logs are empty. Omit witnesses, and first
 /// [replay](replay_witness_log) their logs on each survivor.
 ///
-/// As in an election, it compares the last entries by term, then by index. In a tie, it prefers a node that has not
-/// [diverged](crate::guide::failures#when-replicas-differ). All logs must belong to the same cluster.
+/// As in an election, it compares the last entries by term, then by index. In a tie, it prefers a node that
+/// has not [diverged](crate::guide::failures#when-replicas-differ). All logs must belong to the same cluster.
 pub fn latest_log<C: TypeConfig>(logs: &[LogState<C>]) -> Option<LatestLog> {
     let (place, log) = logs.iter().enumerate().max_by_key(|(_, LogState { last, hard_state, .. })| {
         let HardState { store, diverged_at, disputed_at, .. } = hard_state;
         (*last, !store.is_witness(), diverged_at.is_none(), disputed_at.is_some())
     })?;
-    // The most up-to-date log contains every entry that any survivor knows to be committed, up to its own last index.
+    // The most up-to-date log contains every entry that any survivor knows to be committed, up to its own
+    // last index.
     let committed = logs.iter().map(|log| log.hard_state.commit.max(log.purged.index)).max()?;
     let complete_upto = committed.min(log.last.index);
     (log.last != LogId::ZERO).then_some(LatestLog { place, last: log.last, complete_upto })
 }
 
-/// Creates a one-node cluster from a stopped survivor, after the quorum is permanently lost. The node keeps its id.
-/// Reopen its stores, start it, and add nodes with [`Raft::change_membership`](crate::Raft::change_membership).
+/// Creates a one-node cluster from a stopped survivor, after the quorum is permanently lost. The node keeps
+/// its id. Reopen its stores, start it, and add nodes with
+/// [`Raft::change_membership`](crate::Raft::change_membership).
 ///
 /// Its whole log becomes committed, and **acknowledged writes that it lacks are lost**, so choose it with
-/// [`latest_log`]. If a witness survives, call [`replay_witness_log`] first. If the survivor's log is lost too, pass an
-/// empty one to recover only the state, as a last resort. A survivor that has
+/// [`latest_log`]. If a witness survives, call [`replay_witness_log`] first. If the survivor's log is lost
+/// too, pass an empty one to recover only the state, as a last resort. A survivor that has
 /// [diverged](crate::guide::failures#when-replicas-differ) keeps that verdict.
 ///
-/// The new cluster may reuse the old nodes' ids, and [fences](crate::guide::failures#fencing) those that call it.
+/// The new cluster may reuse the old nodes' ids, and [fences](crate::guide::failures#fencing) those that call
+/// it.
 ///
-/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::reads#fencing-tokens) keep growing.
+/// The new cluster's term is at least the Unix time in seconds, so that [fencing
+/// tokens](crate::guide::reads#fencing-tokens) keep growing.
 ///
-/// Work on a copy of the data directory. After an error or interruption the stores may belong to neither cluster; call
-/// this again.
+/// Work on a copy of the data directory. After an error or interruption the stores may belong to neither
+/// cluster; call this again.
 ///
 /// # Errors
 ///
-/// [`RepairError::Empty`] if both stores are empty, and [`RepairError::Stores`] if they are unreadable or corrupt.
+/// [`RepairError::Empty`] if both stores are empty, and [`RepairError::Stores`] if they are unreadable or
+/// corrupt.
 pub async fn recover_cluster<C, R, L, S>(
     id: C::NodeId,
     node: C::Node,
@@ -113,22 +118,24 @@ where
     bootstrap_new_cluster(id, node, runtime, (term_min, options), state, log, state_machine).await
 }
 
-/// Creates a cluster from a backup taken with [`Raft::open_snapshot`](crate::Raft::open_snapshot). `nodes` lists all nodes that the
-/// new cluster is to have, except witnesses. The stores must be empty and unused.
+/// Creates a cluster from a backup taken with [`Raft::open_snapshot`](crate::Raft::open_snapshot). `nodes`
+/// lists all nodes that the new cluster is to have, except witnesses. The stores must be empty and unused.
 ///
-/// Only the node with the lowest id restores, so the same call on each node creates one cluster, from one backup. That node is at
-/// first the only member. Reopen its stores and start it. Start the others with empty stores, and add them with
-/// [`Raft::change_membership`](crate::Raft::change_membership), which sends them the state.
+/// Only the node with the lowest id restores, so the same call on each node creates one cluster, from one
+/// backup. That node is at first the only member. Reopen its stores and start it. Start the others with empty
+/// stores, and add them with [`Raft::change_membership`](crate::Raft::change_membership), which sends them
+/// the state.
 ///
-/// The new cluster's term is at least the Unix time in seconds, so that [fencing tokens](crate::guide::reads#fencing-tokens) keep growing.
+/// The new cluster's term is at least the Unix time in seconds, so that [fencing
+/// tokens](crate::guide::reads#fencing-tokens) keep growing.
 ///
 /// The new cluster [fences](crate::guide::failures#fencing) the nodes of the original one that call it.
 ///
 /// # Errors
 ///
 /// [`RepairError::NotFounder`] on the other nodes, [`RepairError::NotAMember`] if `nodes` lacks `id`, and
-/// [`RepairError::NotEmpty`] if the stores hold data; nothing changed. [`RepairError::Stores`] if the stores or the
-/// backup are unreadable; start over with empty stores.
+/// [`RepairError::NotEmpty`] if the stores hold data; nothing changed. [`RepairError::Stores`] if the stores
+/// or the backup are unreadable; start over with empty stores.
 pub async fn restore_cluster<C, R, L, S>(
     id: C::NodeId,
     nodes: BTreeMap<C::NodeId, C::Node>,
@@ -187,8 +194,9 @@ where
     bootstrap_new_cluster(id, node, runtime, (term_min, options), state, log, state_machine).await
 }
 
-/// Declares that the history of the stopped node `id` is to serve. A [fenced](crate::guide::failures#fencing) node starts again. A node that
-/// was just restored or recovered stops the old cluster even if that has a leader, whose later writes are then lost. Reopen the log afterwards.
+/// Declares that the history of the stopped node `id` is to serve. A [fenced](crate::guide::failures#fencing)
+/// node starts again. A node that was just restored or recovered stops the old cluster even if that has a
+/// leader, whose later writes are then lost. Reopen the log afterwards.
 ///
 /// # Errors
 ///
@@ -231,7 +239,8 @@ pub(super) fn check_full<C: TypeConfig>(
     Ok(())
 }
 
-/// Fails if the log could not read the new membership back. It runs before any write, with ids that have all bits set.
+/// Fails if the log could not read the new membership back. It runs before any write, with ids that have all
+/// bits set.
 pub(super) fn check_codec<C: TypeConfig>(
     id: C::NodeId,
     node: &C::Node,
@@ -243,7 +252,8 @@ pub(super) fn check_codec<C: TypeConfig>(
     MembershipGuard::new(&log.command_guard()).check(&membership).map_err(StartError::Incompatible)
 }
 
-/// Prepares an empty log to continue from the state. Returns the last entry of the log, or of the state if the log is empty.
+/// Prepares an empty log to continue from the state. Returns the last entry of the log, or of the state if
+/// the log is empty.
 pub(super) async fn cover_state<C: TypeConfig>(
     runtime: &impl AsyncRuntime,
     state: &mut LogState<C>,
@@ -289,8 +299,8 @@ pub(super) async fn build_snapshot_of<C: TypeConfig>(
     ))))
 }
 
-/// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term that the log
-/// has never reached, and report corruption.
+/// Saves the term of the restored state in an empty log. Recovery would otherwise see a state from a term
+/// that the log has never reached, and report corruption.
 pub(super) async fn save_term<C: TypeConfig>(
     term: Term,
     runtime: &impl AsyncRuntime,
@@ -322,8 +332,8 @@ where
         recover(id, &runtime, READ_BYTES_MAX, state, &mut log, &mut state_machine).await?;
     let HardState { term, commit, clock_offset_ms, clock_epoch, .. } =
         recovered.first_hard_state().unwrap_or(recovered.hard_state);
-    // Move to a new term and store id: the old store may have voted in this term, and its peers still expect the old
-    // id.
+    // Move to a new term and store id: the old store may have voted in this term, and its peers still expect
+    // the old id.
     let (term, store) = (first_term(term, term_min), StoreId::new(runtime.random_bits()));
     // Log time continues, so it must not make up for the time that the old cluster has lost.
     let hard_state = HardState { term, commit, store, clock_offset_ms, clock_epoch, ..HardState::default() };

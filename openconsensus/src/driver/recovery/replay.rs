@@ -17,19 +17,22 @@ pub enum WitnessReplay {
     Replayed,
     /// The witness has no entry that the survivor lacks and that may have been acknowledged.
     NotNeeded,
-    /// The witness has purged entries that the survivor lacks, so its later ones cannot be applied either. **Acknowledged writes are
-    /// lost**, unless another survivor or witness has the purged entries.
+    /// The witness has purged entries that the survivor lacks, so its later ones cannot be applied either.
+    /// **Acknowledged writes are lost**, unless another survivor or witness has the purged entries.
     Gap,
 }
 
-/// Copies the entries that the stopped full replica `id` lacks from the log of a stopped [witness](crate::Witness). Reopen the replica's
-/// stores afterwards, and pass them to [`recover_cluster`](crate::recover_cluster).
+/// Copies the entries that the stopped full replica `id` lacks from the log of a stopped
+/// [witness](crate::Witness). Reopen the replica's stores afterwards, and pass them to
+/// [`recover_cluster`](crate::recover_cluster).
 ///
-/// The more up-to-date log wins, as in an election: it replaces conflicting entries, but never one that the replica knows to be
-/// committed. The replica's log may be empty. So may its state, if the witness has purged nothing. With several witnesses, begin with the
-/// most up-to-date one, and repeat one that has reported a [gap](WitnessReplay::Gap) once another was replayed.
+/// The more up-to-date log wins, as in an election: it replaces conflicting entries, but never one that the
+/// replica knows to be committed. The replica's log may be empty. So may its state, if the witness has purged
+/// nothing. With several witnesses, begin with the most up-to-date one, and repeat one that has reported a
+/// [gap](WitnessReplay::Gap) once another was replayed.
 ///
-/// It only reads `witness_log`. Work on a copy of the replica's data directory. After an error or interruption, call this again.
+/// It only reads `witness_log`. Work on a copy of the replica's data directory. After an error or
+/// interruption, call this again.
 ///
 /// # Errors
 ///
@@ -120,7 +123,8 @@ impl<C: TypeConfig, D: RaftLogReader<C>> Log<C, D> {
     }
 }
 
-/// The last index at which both logs have the same entry. `None` if that is before `start`, up to which either may be purged.
+/// The last index at which both logs have the same entry. `None` if that is before `start`, up to which
+/// either may be purged.
 async fn last_common<C: TypeConfig>(
     one: &mut Log<C, impl RaftLogReader<C>>,
     other: &mut Log<C, impl RaftLogReader<C>>,

@@ -1,5 +1,5 @@
-//! Batches the work that no client waits for: commit messages, a follower's calls of `apply`, and a quiesced leader's visit after its
-//! own call.
+//! Batches the work that no client waits for: commit messages, a follower's calls of `apply`, and a quiesced
+//! leader's visit after its own call.
 //!
 //! Only a steady stream of writes is batched. The first write after a pause is announced and applied at once.
 
@@ -35,7 +35,8 @@ impl Batching {
         Self { steady_until: now, expects_write: false, apply_at: now, defers: false }
     }
 
-    /// A leader sends a commit message when its writes have paused or a client waits, so no larger batch is coming.
+    /// A leader sends a commit message when its writes have paused or a client waits, so no larger batch is
+    /// coming.
     #[inline]
     pub(super) fn on_receive<C: TypeConfig>(&mut self, now: Instant, body: &Body<C>) {
         if let Body::Commit { .. } = body {
@@ -45,7 +46,8 @@ impl Batching {
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// How long a follower may defer `apply`. That must look neither like a lost message nor like a slow state machine.
+    /// How long a follower may defer `apply`. That must look neither like a lost message nor like a slow
+    /// state machine.
     #[inline]
     fn window(&self) -> Duration {
         let config = self.engine.config();
@@ -55,13 +57,15 @@ impl<C: TypeConfig> Replica<C> {
         Duration::from_millis(ms.min(ms_max))
     }
 
-    /// Shorter than the window, because a follower cannot end this delay for a reader that waits for an entry.
+    /// Shorter than the window, because a follower cannot end this delay for a reader that waits for an
+    /// entry.
     #[inline]
     fn commit_delay(&self) -> Duration {
         self.window() / 2
     }
 
-    /// Call it before each write. Delaying its commit message pays only if another write follows in time, which the previous gap predicts.
+    /// Call it before each write. Delaying its commit message pays only if another write follows in time,
+    /// which the previous gap predicts.
     pub(super) fn batch_commits(&mut self, now: Instant) {
         let delay = self.commit_delay();
         self.batching.expects_write = now < std::mem::replace(&mut self.batching.steady_until, now + delay);
@@ -101,8 +105,8 @@ impl<C: TypeConfig> Replica<C> {
         self.requests.is_empty() && !self.machine.awaits_capture()
     }
 
-    /// Whether the end of an `apply` needs a visit of its own. The call responds to its clients itself, so on a quiesced leader the
-    /// visit for the next write is soon enough.
+    /// Whether the end of an `apply` needs a visit of its own. The call responds to its clients itself, so on
+    /// a quiesced leader the visit for the next write is soon enough.
     #[inline]
     pub(super) fn awaits_apply(&self, now: Instant) -> bool {
         let expects_write = self.batching.expects_write && now < self.batching.steady_until;
@@ -110,7 +114,8 @@ impl<C: TypeConfig> Replica<C> {
         !(expects_write && is_routine) || self.publisher.is_wanted(now) || self.has_writes
     }
 
-    /// Ends each visit: has an unawaited call polled if it is needed by now. Returns when to collect it or to apply deferred entries.
+    /// Ends each visit: has an unawaited call polled if it is needed by now. Returns when to collect it or to
+    /// apply deferred entries.
     #[inline]
     pub(super) fn schedule_apply(&self, now: Instant) -> Option<Instant> {
         if !self.machine.is_unawaited() {

@@ -1,6 +1,8 @@
-//! Replica comparison: serves the leader's requests for a digest and, on the leader, the callers of `compare_replicas`.
+//! Replica comparison: serves the leader's requests for a digest and, on the leader, the callers of
+//! `compare_replicas`.
 //!
-//! The state is volatile and belongs to one term. Only a verdict reaches the engine, and only a diverged leader wakes a quiesced group.
+//! The state is volatile and belongs to one term. Only a verdict reaches the engine, and only a diverged
+//! leader wakes a quiesced group.
 
 mod automatic;
 mod coordinator;
@@ -133,7 +135,8 @@ impl<C: TypeConfig> Replica<C> {
         self.machine.capture(Capture { index, reply });
     }
 
-    /// Shows the verdict in the metrics. Returns the index of the comparison, unless the verdict is a duplicate.
+    /// Shows the verdict in the metrics. Returns the index of the comparison, unless the verdict is a
+    /// duplicate.
     fn take_verdict(&mut self, has_diverged: bool) -> Option<Index> {
         let job = self.comparisons().job.as_mut().filter(|job| job.status != DigestStatus::Recorded)?;
         job.status = DigestStatus::Recorded;
@@ -276,7 +279,8 @@ impl<C: TypeConfig> Comparisons<C> {
         self
     }
 
-    /// Drops the coordinator of a leadership that has ended, and gives its callers any result. That may be why it has ended.
+    /// Drops the coordinator of a leadership that has ended, and gives its callers any result. That may be
+    /// why it has ended.
     fn report_result(&mut self) {
         if let Some(result) = self.coordinator.take().and_then(Coordinator::into_result) {
             self.calls.drain(..).for_each(|call| drop(call.reply.send(Ok(result.clone()))));

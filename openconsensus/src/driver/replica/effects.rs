@@ -68,7 +68,8 @@ impl<C: TypeConfig> Replica<C> {
         self.publisher.is_stale |= round.effects.state_changed;
     }
 
-    /// Ends the writes that need nothing more from the state machine, and drops the responses that no write can claim any more.
+    /// Ends the writes that need nothing more from the state machine, and drops the responses that no write
+    /// can claim any more.
     #[inline]
     pub(super) fn review_writes(&mut self, now: Instant) {
         self.pending.review(&self.engine, now, &mut ());

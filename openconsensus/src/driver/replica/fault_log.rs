@@ -7,7 +7,8 @@ use crate::monitoring::health::{Health, HealthFault};
 use crate::monitoring::metrics::RaftMetrics;
 use crate::types::TypeConfig;
 
-/// The least time between two rounds of events about peers. Under load a peer may lag and catch up many times a second.
+/// The least time between two rounds of events about peers. Under load a peer may lag and catch up many times
+/// a second.
 const PEER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The faults that have not ended.

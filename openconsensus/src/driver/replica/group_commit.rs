@@ -12,10 +12,10 @@
 //! busy. Their delays begin before the commit or time out, which is a *miss*, and repeated misses pause group
 //! commit.
 //!
-//! On a fast log, the followers and the callers can take longer than the fsync. [`Trials`] decides whether to
-//! wait for them.
+//! On a fast log, the followers and the callers can take longer than the fsync. [`Experiments`] decides
+//! whether to wait for them.
 
-mod trials;
+mod experiments;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ use crate::engine::driving::pending::Run;
 use crate::types::{Index, TypeConfig};
 
 use super::Replica;
-use trials::Trials;
+use experiments::Experiments;
 
 /// The timers of a runtime are too coarse for a faster log.
 const FSYNC_MIN: Duration = Duration::from_micros(500);
@@ -34,7 +34,7 @@ const FSYNC_MIN: Duration = Duration::from_micros(500);
 const FAST: Range<Duration> = Duration::from_micros(100)..Duration::from_millis(2);
 
 /// During an experiment with long delays, the leader times its delay as if an fsync took at least this long.
-const LONG_HOLD_FSYNC: Duration = Duration::from_millis(4);
+const LONG_DELAY_FSYNC: Duration = Duration::from_millis(4);
 
 /// The time of a larger batch depends on its size, so the log should not idle.
 const BYTES_MAX: u64 = 128 << 10;
@@ -62,7 +62,7 @@ pub(super) struct GroupCommit {
     backoff: u32,
     paused_until: Instant,
     disturbed_until: Instant,
-    trials: Trials,
+    experiments: Experiments,
     /// The last entry of the latest batch.
     last: Index,
 }
@@ -75,22 +75,22 @@ impl GroupCommit {
             backoff: 1,
             paused_until: now,
             disturbed_until: now,
-            trials: Trials::new(now),
+            experiments: Experiments::new(now),
             last: 0,
         }
     }
 
     /// Counts a batch. Returns the time of an fsync by which to limit the next delay, if there may be one.
     fn on_submitted(&mut self, now: Instant, callers: u64, fsync: Duration) -> Option<Duration> {
-        let held_long = self.trials.holds_long();
-        self.trials.on_submitted(now, callers, FAST.contains(&fsync));
-        if !self.trials.holds_long() {
+        let delayed_long = self.experiments.delays_long();
+        self.experiments.on_submitted(now, callers, FAST.contains(&fsync));
+        if !self.experiments.delays_long() {
             return (FSYNC_MIN <= fsync && self.paused_until <= now).then_some(fsync);
         }
-        if !held_long {
+        if !delayed_long {
             self.misses = 0;
         }
-        Some(fsync.max(LONG_HOLD_FSYNC))
+        Some(fsync.max(LONG_DELAY_FSYNC))
     }
 
     pub(super) fn on_failed_call(&mut self, now: Instant) {
@@ -100,15 +100,15 @@ impl GroupCommit {
     fn on_hit(&mut self) {
         self.misses = self.misses.saturating_sub(1);
         // A long delay does not show that a shorter one would have been a hit.
-        if !self.trials.holds_long() {
+        if !self.experiments.delays_long() {
             self.backoff = self.backoff.div_ceil(2);
         }
     }
 
     fn on_miss(&mut self, now: Instant, fsync: Duration) {
         self.misses = (self.misses + 1) % MISSES_MAX;
-        if self.misses == 0 && self.trials.holds_long() {
-            self.trials.back_off(now);
+        if self.misses == 0 && self.experiments.delays_long() {
+            self.experiments.back_off(now);
         } else if self.misses == 0 {
             self.backoff = BACKOFF_MAX.min(BACKOFF_FACTOR * self.backoff);
             let pause = self.backoff * fsync;
@@ -124,16 +124,17 @@ struct Batch {
     submitted: Instant,
     fsync: Duration,
     deadline: Instant,
-    has_held: bool,
-    has_held_before_commit: bool,
+    has_delayed: bool,
+    has_delayed_before_commit: bool,
 }
 
 impl<C: TypeConfig> Replica<C> {
     /// Ends an experiment if long delays would speed up some writes at the cost of others. Call it before
     /// submitting those of `responders`.
     #[inline]
-    pub(super) fn end_unfair_trial(&mut self, now: Instant, responders: &[Responder<C>]) {
-        let Some(state) = self.group_commit.as_deref_mut().filter(|state| state.trials.holds_long()) else {
+    pub(super) fn end_unfair_experiment(&mut self, now: Instant, responders: &[Responder<C>]) {
+        let Some(state) = self.group_commit.as_deref_mut().filter(|state| state.experiments.delays_long())
+        else {
             return;
         };
         // A forwarded write is never delayed, so the batch would wait for the delay and then for that write's
@@ -141,7 +142,7 @@ impl<C: TypeConfig> Replica<C> {
         let has_other_entries = state.last != self.engine.last().index;
         // A caller that returns at the commit would wait for the apply after all.
         if has_other_entries || responders.iter().any(Responder::awaits_commit) {
-            state.trials.back_off(now);
+            state.experiments.back_off(now);
         }
     }
 
@@ -165,8 +166,8 @@ impl<C: TypeConfig> Replica<C> {
             fsync,
             // After any fsync in flight, and that of the batch.
             deadline: now + (2 + u32::from(self.log.is_busy())) * fsync,
-            has_held: false,
-            has_held_before_commit: false,
+            has_delayed: false,
+            has_delayed_before_commit: false,
         });
     }
 
@@ -184,30 +185,30 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Whether the queued writes must wait. The queue raises the signal when the last caller has returned.
     #[inline]
-    pub(super) fn holds_for_callers(&mut self, now: Instant) -> bool {
+    pub(super) fn delays_for_callers(&mut self, now: Instant) -> bool {
         let Some(state) = &mut self.group_commit else { return false };
         let Some(batch) = &mut state.previous else { return false };
         let has_expired = batch.deadline <= now;
-        if !has_expired && batch.uncommitted.is_some() && state.trials.are_callers_in_step() {
+        if !has_expired && batch.uncommitted.is_some() && state.experiments.are_callers_in_step() {
             // The signal can outlive the writes that raised it.
             if !self.shared.writes.is_empty() {
                 // This write is independent of the callers, so it would only lose by a delay.
-                state.trials.back_off(now);
+                state.experiments.back_off(now);
                 state.previous = None;
             }
             return false;
         }
         if !has_expired && (batch.uncommitted.is_some() || self.shared.writes.expects_calls()) {
-            batch.has_held = true;
-            batch.has_held_before_commit |= batch.uncommitted.is_some();
+            batch.has_delayed = true;
+            batch.has_delayed_before_commit |= batch.uncommitted.is_some();
             return true;
         }
-        if has_expired && batch.has_held {
-            state.trials.on_expired();
+        if has_expired && batch.has_delayed {
+            state.experiments.on_expired();
         }
-        let is_miss = has_expired || batch.has_held_before_commit;
-        state.trials.on_released(is_miss);
-        match state.previous.take().filter(|batch| batch.has_held) {
+        let is_miss = has_expired || batch.has_delayed_before_commit;
+        state.experiments.on_released(is_miss);
+        match state.previous.take().filter(|batch| batch.has_delayed) {
             Some(batch) if is_miss => state.on_miss(now, batch.fsync),
             Some(_) => state.on_hit(),
             None => {}
@@ -217,12 +218,12 @@ impl<C: TypeConfig> Replica<C> {
 
     /// When the batching delay times out, if writes are waiting for it.
     #[inline]
-    pub(super) fn hold_deadline(&self) -> Option<Instant> {
+    pub(super) fn delay_deadline(&self) -> Option<Instant> {
         self.group_commit
             .as_ref()?
             .previous
             .as_ref()
-            .filter(|batch| batch.has_held)
+            .filter(|batch| batch.has_delayed)
             .map(|batch| batch.deadline)
     }
 }

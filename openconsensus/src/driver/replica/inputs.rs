@@ -214,7 +214,7 @@ impl<C: TypeConfig> Replica<C> {
     fn accept_from_host(&mut self, now: Instant, event: FromHost<C>) {
         match event {
             FromHost::ReleaseLog { keep_bytes } => {
-                self.limit_held_log();
+                self.limit_retained_log();
                 self.engine.release_log(keep_bytes);
                 self.shares.iter_mut().for_each(|it| it.report_log(&self.engine));
             }
@@ -284,7 +284,7 @@ impl<C: TypeConfig> Replica<C> {
             // A quiesced follower must wake to learn whether it has a leader to forward to.
             self.engine.step(now, Input::Wake);
         }
-        if self.engine.is_waking() || self.holds_for_callers(now) {
+        if self.engine.is_waking() || self.delays_for_callers(now) {
             // Waking takes one round trip, and the batching delay is short. Even a `try_write` waits that
             // long.
             self.has_writes = true;
@@ -303,7 +303,7 @@ impl<C: TypeConfig> Replica<C> {
                 self.shared.writes.take(COMMANDS_MAX, bytes_max, || self.write_limit(now))
         {
             self.batch_commits(now);
-            self.end_unfair_trial(now, &responders);
+            self.end_unfair_experiment(now, &responders);
             commands.keeps_order = !leads && responders.iter().any(|responder| responder.is_streamed());
             let request = self.requests.add(Requester::Write(responders, since));
             if is_timed {
@@ -342,8 +342,8 @@ impl<C: TypeConfig> Replica<C> {
         (self.has_writes, self.held_since) = (false, None);
     }
 
-    /// Rejects the queued writes once a hold has lasted longer than any change of leader. A bootstrap or a witness may wait for a node that
-    /// never catches up.
+    /// Rejects the queued writes once a hold has lasted longer than any change of leader. A bootstrap or a
+    /// witness may wait for a node that never catches up.
     #[cold]
     fn limit_hold(&mut self, now: Instant, since: Instant) {
         let config = self.engine.config();

@@ -104,8 +104,8 @@ impl<C: TypeConfig> Replica<C> {
         }
     }
 
-    /// Fails the appended writes whose deadline has passed. A follower then also rejects its queue, if that has
-    /// waited long. Otherwise the queued writes would time out in turn, one window after another.
+    /// Fails the appended writes whose deadline has passed. A follower then also rejects its queue, if that
+    /// has waited long. Otherwise the queued writes would time out in turn, one window after another.
     pub(super) fn expire_writes(&mut self, now: Instant) {
         if self.pending.expire(now, &mut ()) && self.engine.leading_term().is_none() {
             self.shared.writes.reject_if_stuck(now, self.stuck_write_timeout());

@@ -39,9 +39,9 @@ impl<C: TypeConfig> Peers<C> {
         message: &Message<C>,
     ) -> &'a mut Vec<Message<C>> {
         let node = engine.address(peer).filter(|_| !message.needs_return_route());
-        // An unreachable peer may have moved, so send a copy on its inbound route. For example, if node 1 moves while
-        // node 3 is down, node 2's vote must reach node 1, or no leader can record the new address.
-        // The handshake with a new member must prove its address, though.
+        // An unreachable peer may have moved, so send a copy on its inbound route. For example, if node 1
+        // moves while node 3 is down, node 2's vote must reach node 1, or no leader can record the new
+        // address. The handshake with a new member must prove its address, though.
         if node.is_some()
             && self.unreachable.get(&peer).is_some_and(|until| now < *until)
             && (engine.membership().is_member(peer) || !matches!(message.body, Body::IdentityRequest { .. }))
@@ -56,7 +56,8 @@ impl<C: TypeConfig> Peers<C> {
         self.unreachable.insert(peer, now + UNREACHABLE_FOR);
     }
 
-    /// Notes a message of `peer`. Returns whether that changes which members count as deleted: a restore can bring one back.
+    /// Notes a message of `peer`. Returns whether that changes which members count as deleted: a restore can
+    /// bring one back.
     #[inline]
     pub(super) fn on_message(&mut self, peer: C::NodeId, body: &Body<C>) -> bool {
         if matches!(body, Body::Deleted) {
@@ -85,7 +86,8 @@ impl<C: TypeConfig> Peers<C> {
     }
 }
 
-/// Adds the host's or the network's diagnosis to an error about unresponsive nodes, unless it already has a reason.
+/// Adds the host's or the network's diagnosis to an error about unresponsive nodes, unless it already has a
+/// reason.
 pub(super) fn explain<C: TypeConfig>(
     error: &mut JoinError<C>,
     context: Option<&HostContext<C>>,

@@ -1,4 +1,5 @@
-//! Assembles and publishes a node's metrics: at once if a [`Summary`] field has changed, otherwise rate-limited.
+//! Assembles and publishes a node's metrics: at once if a [`Summary`] field has changed, otherwise
+//! rate-limited.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +18,9 @@ use crate::types::{LogId, StoreId, Term, TypeConfig};
 use super::Replica;
 use super::fault_log::FaultLog;
 
-/// A host publishes the metrics of a busy node on demand, because doing so for every write would take a fifth of its
-/// CPU time. Without demand it publishes them at this age, which bounds their staleness for the first reader.
+/// A host publishes the metrics of a busy node on demand, because doing so for every write would take a fifth
+/// of its CPU time. Without demand it publishes them at this age, which bounds their staleness for the first
+/// reader.
 const UNWANTED_AGE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Publisher<C: TypeConfig> {
@@ -56,8 +58,8 @@ struct Summary<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Replica<C> {
-    /// Times a call of `current_snapshot`, and tells the engine of one for a peer. Returns when it will be overdue.
-    /// If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
+    /// Times a call of `current_snapshot`, and tells the engine of one for a peer. Returns when it will be
+    /// overdue. If a quorum needs that snapshot, nothing commits, so no late `apply` reveals the call.
     #[inline]
     pub(super) fn time_snapshot_opening(&mut self, now: Instant) -> Option<Instant> {
         let opening = self.machine.opening();
@@ -93,7 +95,8 @@ impl<C: TypeConfig> Replica<C> {
     pub(super) fn publish(&mut self, round: &mut Round<C>, is_last: bool) {
         self.publish_suspicion();
         let Self { engine, shared, publisher, .. } = self;
-        // On a host, a reader's demand causes a visit, which may change the metrics again. Without a pause the two would spin.
+        // On a host, a reader's demand causes a visit, which may change the metrics again. Without a pause
+        // the two would spin.
         let interval_ms = engine.config().tuning.metrics_interval_ms.max(shared.is_hosted().into());
         let interval = Duration::from_millis(interval_ms);
         round.publish_histograms(interval, is_last);
@@ -126,7 +129,8 @@ impl<C: TypeConfig> Replica<C> {
         if self.peers.is_quorum_deleted(engine) {
             health.own.fault.get_or_insert(HealthFault::PeersDeleted);
         }
-        // The leader still tries to tell removed nodes of their removal, but a failure there is no fault of the group.
+        // The leader still tries to tell removed nodes of their removal, but a failure there is no fault of
+        // the group.
         metrics.peers.retain(|id, _| engine.membership().is_member(*id));
         health.peers.retain(|(id, _)| engine.membership().is_member(*id));
         let stall_timeout = engine.config().stall_timeout();
@@ -192,7 +196,8 @@ impl<C: TypeConfig> Publisher<C> {
         }
     }
 
-    /// Whether a reader waits for the effects of this visit. One whose turn is delayed does so only when that turn has come.
+    /// Whether a reader waits for the effects of this visit. One whose turn is delayed does so only when that
+    /// turn has come.
     #[inline]
     pub(super) fn is_wanted(&self, now: Instant) -> bool {
         self.wanted_at().is_some_and(|due| due <= self.not_before.max(now))

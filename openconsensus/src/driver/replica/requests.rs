@@ -155,8 +155,8 @@ impl<C: TypeConfig> Requests<C> {
         self.requesters.binary_search_by_key(&request, |(request, _)| *request).ok()
     }
 
-    /// Handles the engine's reply to `request`. Returns appended writes, which now wait for their entries to be
-    /// applied. A confirmed read waits up to `read_timeout` for its index.
+    /// Handles the engine's reply to `request`. Returns appended writes, which now wait for their entries to
+    /// be applied. A confirmed read waits up to `read_timeout` for its index.
     pub(super) fn on_reply(
         &mut self,
         request: RequestId,
@@ -275,8 +275,8 @@ impl<C: TypeConfig> Requests<C> {
         }
     }
 
-    /// Drops all pending requests of a stopping node, which fails them. Writes fail as `Unknown`: the leader may have
-    /// appended a forwarded write, and this node may have appended one before it panicked.
+    /// Drops all pending requests of a stopping node, which fails them. Writes fail as `Unknown`: the leader
+    /// may have appended a forwarded write, and this node may have appended one before it panicked.
     pub(super) fn end(&mut self) {
         self.release_replies();
         self.requesters.clear();

@@ -1,4 +1,5 @@
-//! Queries the schemas of other nodes, and decides the writes and membership changes that the leader holds for them.
+//! Queries the schemas of other nodes, and decides the writes and membership changes that the leader holds
+//! for them.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -66,8 +67,8 @@ impl<C: TypeConfig> Replica<C> {
             (!self.records_version()).then(|| self.schemas_of(round, self.engine.membership().nodes()));
         let report = async move {
             let newcomers = newcomers.await;
-            // Wait for the members only if the verdict depends on them, so that a dead member does not delay its
-            // replacement.
+            // Wait for the members only if the verdict depends on them, so that a dead member does not delay
+            // its replacement.
             let members = match members {
                 Some(members) if rules::first_without(C::SCHEMA.newest(), &newcomers).is_some() => {
                     members.await
@@ -126,8 +127,8 @@ impl<C: TypeConfig> Replica<C> {
         self.engine.schema_version().max(self.shared.admission.version_in_use())
     }
 
-    /// Whether the state reliably records its schema version. A split-off group may hold its parent's data without the
-    /// parent's version record.
+    /// Whether the state reliably records its schema version. A split-off group may hold its parent's data
+    /// without the parent's version record.
     fn records_version(&self) -> bool {
         self.shared.stores_sessions && !self.engine.membership().is_split_off()
     }

@@ -1,5 +1,5 @@
-//! A node's shares of what its host has once for all groups: the disk, the cache, the windows for catch-up, the builds and
-//! comparisons, and the verdict on stalls.
+//! A node's shares of what its host has once for all groups: the disk, the cache, the windows for catch-up,
+//! the builds and comparisons, and the verdict on stalls.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,7 +19,8 @@ use crate::types::{GroupId, Index, TypeConfig};
 /// The host learns of the log's size once it has changed by a sixteenth, within these bounds.
 const REPORT_BYTES: [u64; 2] = [2 << 10, 1 << 20];
 
-/// A leader's cache of this size does not count towards the host's, so that small writes touch nothing that the groups share.
+/// A leader's cache of this size does not count towards the host's, so that small writes touch nothing that
+/// the groups share.
 const UNCOUNTED_CACHE_BYTES: u64 = 4 << 10;
 
 /// Dropping it releases the shares to the other groups.
@@ -83,7 +84,8 @@ impl<C: TypeConfig> Shares<C> {
         self.sends.shrink_to_fit();
     }
 
-    /// Tells the host what the node uses and wants, and the engine what it gets. Returns whether that may have effects.
+    /// Tells the host what the node uses and wants, and the engine what it gets. Returns whether that may
+    /// have effects.
     #[inline]
     pub(super) fn take_turns(&mut self, now: Instant, engine: &mut Engine<C>, waker: &Waker) -> bool {
         let is_involved = !self.catch_ups.is_empty()
@@ -105,7 +107,8 @@ impl<C: TypeConfig> Shares<C> {
         is_involved && engine.has_effects()
     }
 
-    /// If a peer acknowledges nothing for the stall timeout, the other groups get its part of the window back.
+    /// If a peer acknowledges nothing for the stall timeout, the other groups get its part of the window
+    /// back.
     #[inline(never)]
     fn share_windows(&mut self, now: Instant, engine: &mut Engine<C>, waker: &Waker) {
         for peer in engine.lagging_peers() {
@@ -173,7 +176,8 @@ impl<C: TypeConfig> Shares<C> {
         (now < deadline).then_some(deadline)
     }
 
-    /// Returns whether a comparison may start. It counts once for each member, because this host also scans for the leaders on others.
+    /// Returns whether a comparison may start. It counts once for each member, because this host also scans
+    /// for the leaders on others.
     #[inline]
     pub(super) fn share_comparisons(&mut self, demand: Demand, engine: &Engine<C>, waker: &Waker) -> bool {
         if !std::mem::replace(&mut self.compares, 0 < demand.held + demand.wanted) && !self.compares {
@@ -200,7 +204,8 @@ impl<C: TypeConfig> Shares<C> {
         is_needed
     }
 
-    /// Reports the sizes of the log and the cache, and the node's backlog and stall. Returns whether the host's verdict has changed.
+    /// Reports the sizes of the log and the cache, and the node's backlog and stall. Returns whether the
+    /// host's verdict has changed.
     #[inline]
     pub(super) fn after_visit(&mut self, now: Instant, engine: &mut Engine<C>) -> bool {
         let change = engine.log_bytes().abs_diff(self.reported_bytes);
@@ -224,7 +229,8 @@ impl<C: TypeConfig> Shares<C> {
         has_changed
     }
 
-    /// Evicts what the leaders of the host cache beyond `tail_bytes_max`, as far as only this leader's peers need it.
+    /// Evicts what the leaders of the host cache beyond `tail_bytes_max`, as far as only this leader's peers
+    /// need it.
     #[inline(never)]
     fn share_cache(&mut self, engine: &mut Engine<C>) {
         let counted = |engine: &Engine<C>| engine.leader_cache_bytes().saturating_sub(UNCOUNTED_CACHE_BYTES);

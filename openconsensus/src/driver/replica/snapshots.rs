@@ -12,8 +12,8 @@ use crate::driver::shared::throttle::Priority;
 use crate::driver::snapshot::Transfer;
 use crate::driver::snapshot::source::Source;
 use crate::driver::stores::applier::Work;
-use crate::driver::stores::log_guard::LogGuard;
-use crate::engine::{Held, Input, SnapshotEffect, SnapshotId};
+use crate::driver::stores::log_check::LogCheck;
+use crate::engine::{Input, Retained, SnapshotEffect, SnapshotId};
 use crate::sync::lock;
 use crate::types::TypeConfig;
 
@@ -24,7 +24,7 @@ impl<C: TypeConfig> Replica<C> {
         let work = match effect {
             SnapshotEffect::Build { id } => {
                 // The purge after this build needs a current limit, even if the node retains nothing now.
-                self.limit_held_log();
+                self.limit_retained_log();
                 let cancel = self.cancel(id);
                 if self.engine.is_flush(id) {
                     Work::Flush { id, cancel }
@@ -63,8 +63,8 @@ impl<C: TypeConfig> Replica<C> {
                 if self.hosted.is_some()
                     && self.machine.busy_since().is_some_and(|since| since + hung_after <= round.now)
                 {
-                    // The state machine appears hung. Fail now and let the leader retry: waiting would hold a send
-                    // permit that other groups on its host need.
+                    // The state machine appears hung. Fail now and let the leader retry: waiting would hold a
+                    // send permit that other groups on its host need.
                     let error = "the state machine has not returned from an earlier call";
                     tracing::warn!(name: "raft.snapshot.failed", node = %self.shared.id, last = %snapshot.meta.last, error, "snapshot not installed");
                     let _ = self
@@ -73,7 +73,7 @@ impl<C: TypeConfig> Replica<C> {
                         .push(Event::input(Input::SnapshotInstalled { id, installed: false }));
                     return;
                 }
-                self.log.begin_install(LogGuard {
+                self.log.begin_install(LogCheck {
                     reader: self.catch_up.clone(),
                     snapshot: snapshot.meta.last.index,
                 });
@@ -92,16 +92,16 @@ impl<C: TypeConfig> Replica<C> {
 
     /// Updates the node's part of the retained log, and its limit.
     #[inline]
-    pub(super) fn track_held_log(&mut self, now: Instant) {
-        let held = self.engine.held_bytes(now);
-        if held != Held::default() || !self.log_hold.is_empty() || self.engine.uses_held_limit() {
-            self.log_hold.set(held);
-            self.limit_held_log();
+    pub(super) fn track_retained_log(&mut self, now: Instant) {
+        let held = self.engine.retained_bytes(now);
+        if held != Retained::default() || !self.retention.is_empty() || self.engine.uses_retention_limit() {
+            self.retention.set(held);
+            self.limit_retained_log();
         }
     }
 
-    pub(super) fn limit_held_log(&mut self) {
-        self.log_hold.limit(&mut self.engine);
+    pub(super) fn limit_retained_log(&mut self) {
+        self.retention.limit(&mut self.engine);
     }
 
     fn cancel(&mut self, id: SnapshotId) -> oneshot::Receiver<()> {

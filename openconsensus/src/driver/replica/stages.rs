@@ -8,7 +8,8 @@ use crate::monitoring::metrics::{Recorder, record};
 use crate::types::prefetch::prefetch_ends;
 use crate::types::{Index, LogId, Term, TypeConfig};
 
-/// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's rounds.
+/// The batches that this leader has appended but not yet applied. Timestamps are those of the worker's
+/// rounds.
 #[derive(Default)]
 pub(super) struct Stages {
     /// In log order, all of one term.
@@ -94,7 +95,8 @@ impl Stages {
     /// Records the batches that are applied up to `last`.
     #[inline(always)]
     pub(super) fn applied(&mut self, times: &mut Recorder, now: Instant, last: LogId) {
-        // An entry is applied only once it is committed and durable here, which an earlier `observe` has recorded.
+        // An entry is applied only once it is committed and durable here, which an earlier `observe` has
+        // recorded.
         while 0 < self.committed.min(self.stable)
             && let Some(batch) = self.batches.front()
             && batch.last.index <= last.index

@@ -13,7 +13,8 @@ impl<C: TypeConfig> Replica<C> {
         self.calls.push_back((now + self.engine.config().stall_timeout(), call));
     }
 
-    /// Runs at each timeout. Reads and writes set no timer for it, because a node at which they wait has other timers.
+    /// Runs at each timeout. Reads and writes set no timer for it, because a node at which they wait has
+    /// other timers.
     #[inline(never)]
     pub(super) fn explain_waits(&mut self, now: Instant) {
         while let Some((due, call)) = self.calls.front()

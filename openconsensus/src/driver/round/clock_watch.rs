@@ -1,13 +1,13 @@
-//! Detects that the monotonic clock has stopped, for example in a suspended machine, by comparing it with the wall
-//! clock.
+//! Detects that the monotonic clock has stopped, for example in a suspended machine, by comparing it with the
+//! wall clock.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::config::ValidConfig;
 
-/// Compares the time elapsed on both clocks over a window of about one to two maximum lease durations. The window is
-/// long enough for many short stops to add up, and short enough that slewing of the wall clock does not count as a
-/// stop.
+/// Compares the time elapsed on both clocks over a window of about one to two maximum lease durations. The
+/// window is long enough for many short stops to add up, and short enough that slewing of the wall clock does
+/// not count as a stop.
 pub(super) struct ClockWatch {
     lease: Duration,
     allowance: Duration,
@@ -30,8 +30,8 @@ impl ClockWatch {
         Some(Self { lease, allowance: config.clock_stop_allowance(), samples: None })
     }
 
-    /// Whether the clocks disagree by more than the allowance. Read `wall` after `now`, so that it includes a stop
-    /// between the two readings.
+    /// Whether the clocks disagree by more than the allowance. Read `wall` after `now`, so that it includes a
+    /// stop between the two readings.
     pub(super) fn has_jumped(&mut self, now: Instant, wall: SystemTime) -> bool {
         let sample = Sample { now, wall };
         let Some([first, second]) = self.samples else {

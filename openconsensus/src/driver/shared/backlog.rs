@@ -6,8 +6,8 @@ use std::task::{Context, Poll, Waker};
 
 use crate::sync::lock;
 
-/// The total size of the unprocessed messages of a node or host, and the network tasks that wait for it to fall within
-/// the limit.
+/// The total size of the unprocessed messages of a node or host, and the network tasks that wait for it to
+/// fall within the limit.
 pub(crate) struct Backlog {
     bytes_max: AtomicU64,
     state: Mutex<(u64, Vec<Waker>)>,

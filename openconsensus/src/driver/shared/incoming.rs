@@ -1,5 +1,5 @@
-//! The receiving side of a snapshot transfer. The state machine reads one continuous stream, however often the leader
-//! reconnects.
+//! The receiving side of a snapshot transfer. The state machine reads one continuous stream, however often
+//! the leader reconnects.
 
 use std::future::poll_fn;
 use std::hash::Hasher;
@@ -22,8 +22,8 @@ use crate::types::{Term, TypeConfig};
 use super::Shared;
 use super::integrity::{Checksum, checked};
 
-/// An incoming transfer. It exists from the engine's decision to install the snapshot until the install succeeds or
-/// fails.
+/// An incoming transfer. It exists from the engine's decision to install the snapshot until the install
+/// succeeds or fails.
 pub(crate) struct Incoming<C: TypeConfig> {
     term: Term,
     leader: C::NodeId,
@@ -81,12 +81,12 @@ impl<C: TypeConfig> Incoming<C> {
         self.first.transfer != 0 && (self.term, self.leader, self.first.transfer) == id
     }
 
-    /// Handles a resumed part or an offset probe. Resolves with the progress to report to the leader, or with `None`
-    /// once the install has ended, in which case the engine has the result.
+    /// Handles a resumed part or an offset probe. Resolves with the progress to report to the leader, or with
+    /// `None` once the install has ended, in which case the engine has the result.
     ///
-    /// A probe means that the leader has abandoned the previous part, so its stream is dropped. The reported offset
-    /// therefore stays valid until the next part arrives. A part that starts at any other offset is stale and is not
-    /// read.
+    /// A probe means that the leader has abandoned the previous part, so its stream is dropped. The reported
+    /// offset therefore stays valid until the next part arrives. A part that starts at any other offset is
+    /// stale and is not read.
     pub(crate) async fn receive(
         &self,
         now: Instant,
@@ -115,8 +115,8 @@ impl<C: TypeConfig> Incoming<C> {
         }
     }
 
-    /// Records whether the install is queued. The leader waits indefinitely for a queued install, but not for a hung
-    /// state machine.
+    /// Records whether the install is queued. The leader waits indefinitely for a queued install, but not for
+    /// a hung state machine.
     pub(crate) fn set_queued(&self, is_queued: bool) {
         lock(&self.state).is_queued = is_queued;
     }
@@ -137,8 +137,9 @@ impl<C: TypeConfig> Incoming<C> {
         lock(&self.state).has_failed
     }
 
-    /// The whole snapshot, for the state machine. The stream fails if its length differs from `size_bytes`, if `cancel`
-    /// resolves, or if the state machine has waited `snapshot_progress_timeout_ms` without hearing from the leader.
+    /// The whole snapshot, for the state machine. The stream fails if its length differs from `size_bytes`,
+    /// if `cancel` resolves, or if the state machine has waited `snapshot_progress_timeout_ms` without
+    /// hearing from the leader.
     pub(crate) fn stream(
         self: &Arc<Self>,
         size_bytes: Option<u64>,
@@ -174,8 +175,8 @@ impl<C: TypeConfig> Incoming<C> {
         snapshot_stream(data.inspect_err(move |_| lock(&this.state).has_failed = true))
     }
 
-    /// Resolves with a reason once the leader has been silent for `timeout`, or the connection is broken and the term
-    /// has changed. Time that the state machine spends on its own I/O does not count.
+    /// Resolves with a reason once the leader has been silent for `timeout`, or the connection is broken and
+    /// the term has changed. Time that the state machine spends on its own I/O does not count.
     async fn timed_out(&self, shared: &Shared<C>, timeout: Duration) -> String {
         let clock = &*shared.clock;
         let began = clock.now();

@@ -1,4 +1,5 @@
-//! Remembers the groups for which a host has dropped messages of a leader or candidate, because it ran no such node.
+//! Remembers the groups for which a host has dropped messages of a leader or candidate, because it ran no
+//! such node.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -13,8 +13,9 @@ const PANICS_MIN: u32 = 10;
 
 /// The calls of a network that has never done anything but panic.
 ///
-/// A transport may also panic on each connection error, and then works again after the outage. So one call without a panic ends the
-/// streak for good, and a panic counts only if a message has arrived since the previous one.
+/// A transport may also panic on each connection error, and then works again after the outage. So one call
+/// without a panic ends the streak for good, and a panic counts only if a message has arrived since the
+/// previous one.
 #[derive(Default)]
 pub(crate) struct PanicStreak {
     has_ended: bool,

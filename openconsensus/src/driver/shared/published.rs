@@ -45,7 +45,8 @@ impl<C: TypeConfig> Published<C> {
         self.clocks.map(|Clocks { at, log, .. }| log + clock.now().saturating_duration_since(at))
     }
 
-    /// The wall clock minus log time. With a `clock` it is current, even if the node is quiesced and publishes nothing.
+    /// The wall clock minus log time. With a `clock` it is current, even if the node is quiesced and
+    /// publishes nothing.
     pub(crate) fn clock_skew_ms(&self, clock: Option<&dyn Clock>) -> Option<i64> {
         match clock {
             Some(clock) => Some(clock.time_of_day().minus_ms(self.log_time(clock)?)),

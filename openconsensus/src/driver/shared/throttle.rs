@@ -31,7 +31,8 @@ impl<C: TypeConfig> Default for Throttle<C> {
 }
 
 impl<C: TypeConfig> Throttle<C> {
-    /// Reserves bandwidth for `bytes` after all earlier reservations. Returns the time at which they may pass.
+    /// Reserves bandwidth for `bytes` after all earlier reservations. Returns the time at which they may
+    /// pass.
     pub(crate) fn reserve(&self, now: Instant, bytes: usize, tuning: &Tuning) -> Instant {
         let Some(bytes_per_second) = tuning.snapshot_bytes_per_second_max else { return now };
         let mut reserved_until = lock(&self.reserved_until);
@@ -51,7 +52,8 @@ pub(crate) fn is_small(size_bytes: Option<u64>) -> bool {
 pub(crate) struct Priority {
     /// Whether the receiver is a voter.
     pub(crate) is_voter: bool,
-    /// On a sending host: whether the group lacks a quorum without the receiver. That may change while the transfer waits.
+    /// On a sending host: whether the group lacks a quorum without the receiver. That may change while the
+    /// transfer waits.
     pub(crate) is_needed: Option<Arc<AtomicBool>>,
     /// Whether the snapshot counts as small.
     pub(crate) is_small: bool,
@@ -75,12 +77,13 @@ impl Priority {
     }
 }
 
-/// A semaphore with a total limit and a limit per peer host. Permits go first to the voters that a quorum needs, then to other voters,
-/// then to the host with the fewest permits, so that slow hosts cannot keep them all, and otherwise in FIFO order. A waiter whose peer is
-/// at its limit does not block the waiters after it.
+/// A semaphore with a total limit and a limit per peer host. Permits go first to the voters that a quorum
+/// needs, then to other voters, then to the host with the fewest permits, so that slow hosts cannot keep them
+/// all, and otherwise in FIFO order. A waiter whose peer is at its limit does not block the waiters after it.
 ///
-/// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung learner, and no transfer
-/// has to be aborted. Likewise, one small snapshot may exceed a limit that large ones fill for minutes.
+/// If learners alone fill a limit, one voter may exceed it. A quorum thus never waits for a slow or hung
+/// learner, and no transfer has to be aborted. Likewise, one small snapshot may exceed a limit that large
+/// ones fill for minutes.
 pub(crate) struct Semaphore<C: TypeConfig> {
     queue: Mutex<Queue<C>>,
 }
@@ -173,9 +176,10 @@ impl<C: TypeConfig> Queue<C> {
 }
 
 impl<C: TypeConfig> Permit<C> {
-    /// Runs `transfer`. Once `progress` has stayed the same for `snapshot_progress_timeout_ms`, it no longer counts against the limit
-    /// of its peer, and after `hung_ms` not at all. Hung groups could otherwise hold all permits of a host.
-    pub(crate) async fn hold_for<T, P: PartialEq>(
+    /// Runs `transfer`. Once `progress` has stayed the same for `snapshot_progress_timeout_ms`, it no longer
+    /// counts against the limit of its peer, and after `hung_ms` not at all. Hung groups could otherwise hold
+    /// all permits of a host.
+    pub(crate) async fn keep_for<T, P: PartialEq>(
         mut self,
         transfer: impl Future<Output = T>,
         clock: &dyn Clock,
@@ -202,8 +206,8 @@ impl<C: TypeConfig> Permit<C> {
         transfer.await
     }
 
-    /// Records that the snapshot has turned out large. Returns false, and changes nothing, if the permit is only
-    /// for a small one.
+    /// Records that the snapshot has turned out large. Returns false, and changes nothing, if the permit is
+    /// only for a small one.
     pub(crate) fn count_as_large(&mut self) -> bool {
         if self.active.is_only_for_small {
             return false;

@@ -15,7 +15,8 @@ use super::event::{Awaited, Call, Event};
 use super::published::Published;
 
 impl<C: TypeConfig> Shared<C> {
-    /// Runs `call`, and has the worker log one warning if it takes longer than the stall timeout. The caller's thread may have no timers.
+    /// Runs `call`, and has the worker log one warning if it takes longer than the stall timeout. The
+    /// caller's thread may have no timers.
     pub(crate) async fn explaining<F: Future>(
         &self,
         name: &'static str,
@@ -28,8 +29,8 @@ impl<C: TypeConfig> Shared<C> {
         call.await
     }
 
-    /// Logs a warning if a read or write that began at `since` has waited for the stall timeout. Thousands may wait at once, so one
-    /// warning covers all that began before it.
+    /// Logs a warning if a read or write that began at `since` has waited for the stall timeout. Thousands
+    /// may wait at once, so one warning covers all that began before it.
     pub(crate) fn explain_wait(&self, name: &str, since: Instant, now: Instant) {
         if now < since + self.config().stall_timeout() {
             return;

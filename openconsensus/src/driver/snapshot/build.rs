@@ -83,8 +83,9 @@ pub(crate) async fn flush<C: TypeConfig>(
     Ok(())
 }
 
-/// Fails unless the state machine has only declined to flush. Linux marks the pages of a failed fsync as clean, so a
-/// retry would succeed without them, and the node would purge the entries that could restore them.
+/// Fails unless the state machine has only declined to flush. Linux marks the pages of a failed fsync as
+/// clean, so a retry would succeed without them, and the node would purge the entries that could restore
+/// them.
 pub(crate) fn check_flush_error(error: &io::Error) -> Result<(), AnyError> {
     if error.kind() == io::ErrorKind::WouldBlock {
         return Ok(());

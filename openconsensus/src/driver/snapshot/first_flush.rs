@@ -1,7 +1,7 @@
 //! The flush that a starting node causes when it asks whether its state machine has `make_durable`.
 //!
-//! That call may have begun an fsync, whose error no later one would repeat, so the node must see its result. But
-//! the start cannot wait for it: it may take long, or complete only with the next `apply`.
+//! That call may have begun an fsync, whose error no later one would repeat, so the node must see its result.
+//! But the start cannot wait for it: it may take long, or complete only with the next `apply`.
 
 use std::future::pending;
 use std::io;
@@ -46,8 +46,8 @@ impl<C: TypeConfig> FirstFlush<C> {
         Ok(Some(Box::new(Self { covers: covers.clone(), result })))
     }
 
-    /// The flush and the state that it covers, unless it has succeeded or was declined. It then takes the place of
-    /// the next flush, which must neither overlap it nor follow its failure.
+    /// The flush and the state that it covers, unless it has succeeded or was declined. It then takes the
+    /// place of the next flush, which must neither overlap it nor follow its failure.
     pub(crate) fn unfinished(mut self) -> Option<(Flushing, AppliedState<C>)> {
         if let Ok(Some(_)) = self.result.try_recv() {
             return None;

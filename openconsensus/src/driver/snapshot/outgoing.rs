@@ -1,4 +1,5 @@
-//! The data of an outgoing snapshot. It is read once, and a suffix is buffered so that the transfer can resume.
+//! The data of an outgoing snapshot. It is read once, and a suffix is buffered so that the transfer can
+//! resume.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -24,8 +25,8 @@ use crate::types::TypeConfig;
 
 /// The snapshot that one transfer sends.
 ///
-/// It is not reopened after a disconnect. The current snapshot may have changed by then, and reading up to the resume
-/// offset would take longer than the peer waits.
+/// It is not reopened after a disconnect. The current snapshot may have changed by then, and reading up to
+/// the resume offset would take longer than the peer waits.
 pub(super) struct Outgoing<C: TypeConfig> {
     shared: Arc<Shared<C>>,
     source: Mutex<Source>,
@@ -108,7 +109,8 @@ impl<C: TypeConfig> Outgoing<C> {
             if let Some(piece) = &piece {
                 at = this.shared.throttle.reserve(at, piece.len(), &this.shared.config().tuning);
             }
-            // `at` lies in the future if the throttle delays this piece. That delay must not count against the peer.
+            // `at` lies in the future if the throttle delays this piece. That delay must not count against
+            // the peer.
             lock(&this.source).taken(at, piece.is_none());
             if clock.now() < at {
                 reached(&**clock, at).await;
@@ -117,7 +119,8 @@ impl<C: TypeConfig> Outgoing<C> {
         }))
     }
 
-    /// The network polls the state machine's stream. A panic in that must stop the node, and not pass for the network's.
+    /// The network polls the state machine's stream. A panic in that must stop the node, and not pass for the
+    /// network's.
     fn poll_piece(&self, number: u64, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
         guarded(|| lock(&self.source).poll_piece(number, cx)).unwrap_or_else(|panic| {
             self.shared.stop((*panic).clone());
@@ -125,8 +128,8 @@ impl<C: TypeConfig> Outgoing<C> {
         })
     }
 
-    /// Makes the next part start at the peer's offset. Fails if those bytes are no longer retained, or if the peer's
-    /// checksum differs.
+    /// Makes the next part start at the peer's offset. Fails if those bytes are no longer retained, or if the
+    /// peer's checksum differs.
     pub(super) fn resume_at(&self, received: &ReceivedSnapshot) -> Result<(), String> {
         lock(&self.source).resume_at(received)
     }

@@ -32,8 +32,8 @@ pub(crate) enum Source<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Source<C> {
-    /// Acquires a permit to send to `host`, and opens the snapshot. Returns `None` if a build fails or the node
-    /// stops.
+    /// Acquires a permit to send to `host`, and opens the snapshot. Returns `None` if a build fails or the
+    /// node stops.
     pub(super) async fn open(
         self,
         id: SnapshotId,
@@ -52,7 +52,8 @@ impl<C: TypeConfig> Source<C> {
             turn.wait(permit, config.election_timeout_ms, open_current(shared)).await?;
         if let Self::Build = self {
             drop(opened);
-            // One permit covers the build and the transfer, so a host sends each snapshot before it builds more.
+            // One permit covers the build and the transfer, so a host sends each snapshot before it builds
+            // more.
             (permit, ()) = turn.wait(permit, tuning.snapshot_install_timeout_ms, build(shared)).await?;
             (permit, opened) =
                 turn.wait(permit, tuning.snapshot_progress_timeout_ms, open_current(shared)).await?;
@@ -128,8 +129,8 @@ impl<C: TypeConfig> Turn<'_, C> {
         (!is_large || permit.count_as_large()).then_some((permit, opened))
     }
 
-    /// Awaits a `call` of the state machine. After `timeout_ms` that may be hung, so other groups get the permit until
-    /// it responds, and the engine learns that the transfer makes no progress.
+    /// Awaits a `call` of the state machine. After `timeout_ms` that may be hung, so other groups get the
+    /// permit until it responds, and the engine learns that the transfer makes no progress.
     async fn wait<T>(
         &self,
         permit: Permit<C>,

@@ -1,4 +1,5 @@
-//! The single owner of a state machine: applies entries, responds to clients, and builds, opens and installs snapshots.
+//! The single owner of a state machine: applies entries, responds to clients, and builds, opens and installs
+//! snapshots.
 
 use std::io;
 use std::ops::Range;
@@ -36,14 +37,16 @@ use crate::types::{Index, LogId, TypeConfig};
 use super::catch_up;
 use super::digest::Capture;
 
-/// How long a graceful stop may take to save the state. With a transfer of leadership, that stays below the 15 s in which a service
-/// must exit, and the 30 s that Kubernetes allows.
+/// How long a graceful stop may take to save the state. With a transfer of leadership, that stays below the
+/// 15 s in which a service must exit, and the 30 s that Kubernetes allows.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A call of `apply` cannot be cancelled, so the batches of a stopping node grow only while they take less than this.
+/// A call of `apply` cannot be cancelled, so the batches of a stopping node grow only while they take less
+/// than this.
 const SAVE_BATCH_TIME: Duration = Duration::from_millis(100);
 
-/// How many responses a follower keeps for its forwarded writes. If the leader's response is lost, it keeps them until the write times out.
+/// How many responses a follower keeps for its forwarded writes. If the leader's response is lost, it keeps
+/// them until the write times out.
 const UNCLAIMED_MAX: usize = 16_384;
 
 /// What a node that stops gracefully has yet to save.
@@ -59,7 +62,8 @@ pub(crate) struct Unsaved {
 pub(crate) struct Committed<C: TypeConfig> {
     pub(crate) apply: Apply<C>,
     pub(crate) responders: Responders<C>,
-    /// Whether the other responses are kept, because some may belong to forwarded writes whose entries are not known yet.
+    /// Whether the other responses are kept, because some may belong to forwarded writes whose entries are
+    /// not known yet.
     pub(crate) keeps_unclaimed: bool,
 }
 
@@ -99,8 +103,8 @@ pub(super) enum Queued<C: TypeConfig> {
     Work(Box<Work<C>>),
 }
 
-/// A call with its state machine. The thread that runs it also allocates its future, which is much cheaper than freeing another
-/// thread's allocation.
+/// A call with its state machine. The thread that runs it also allocates its future, which is much cheaper
+/// than freeing another thread's allocation.
 pub(super) struct Job<C: TypeConfig> {
     pub(super) applier: Box<dyn AnyApplier<C>>,
     pub(super) call: Queued<C>,
@@ -154,8 +158,8 @@ pub(crate) struct Applier<C: TypeConfig, R, D, S> {
     pub(crate) applied: AppliedState<C>,
     /// `None` if the state machine stores no sessions.
     pub(crate) sessions: Option<Sessions<C>>,
-    /// Whether `apply` must take the session rows of the next batch, even if it has none. Checking the first batch stops a new node
-    /// before it loses a row.
+    /// Whether `apply` must take the session rows of the next batch, even if it has none. Checking the first
+    /// batch stops a new node before it loses a row.
     pub(crate) is_row_check_due: bool,
     pub(crate) runtime: R,
     pub(crate) shared: Arc<Shared<C>>,
@@ -292,8 +296,8 @@ where
         );
     }
 
-    /// Applies the committed entries for up to half of [`SAVE_TIMEOUT`], and builds a snapshot in the remainder, unless the state
-    /// saves itself.
+    /// Applies the committed entries for up to half of [`SAVE_TIMEOUT`], and builds a snapshot in the
+    /// remainder, unless the state saves itself.
     async fn save(&mut self, Unsaved { committed, saved, since }: Unsaved) -> Result<(), String> {
         let (clock, mut entries_max) = (self.shared.clock.clone(), 1);
         let left = |time| (since + time).saturating_duration_since(clock.now());
@@ -402,7 +406,8 @@ where
         let responses = AssertUnwindSafe(async move { state_machine.apply(batch).await })
             .catch_unwind()
             .await
-            // The unwinding continues, so that the state machine's `Drop` does not take this for a clean shutdown.
+            // The unwinding continues, so that the state machine's `Drop` does not take this for a clean
+            // shutdown.
             .unwrap_or_else(|panic| {
                 resume_unwind(Box::new(format!("{} while: {position}", panic_text(&*panic))))
             })
@@ -497,7 +502,7 @@ where
         let installing = self.state_machine.install_snapshot(Snapshot { meta, data });
         // After the last byte, a state machine may take minutes to load a large state.
         let (clock, hung_ms) = (&*self.shared.clock, tuning.snapshot_install_timeout_ms);
-        let result = permit.hold_for(installing, clock, &tuning, hung_ms, || incoming.bytes()).await;
+        let result = permit.keep_for(installing, clock, &tuning, hung_ms, || incoming.bytes()).await;
         let has_failed = incoming.has_failed();
         match result {
             Ok(()) if has_failed => Err(Fatal::StateMachine(AnyError::error(format!(
@@ -515,8 +520,8 @@ where
                 self.shared.admission.applied(self.sessions.as_ref().map_or(1, Sessions::schema_version));
                 Ok(true)
             }
-            // The transfer was interrupted or corrupt, or the disk is full. The state is unchanged, and the leader
-            // retries.
+            // The transfer was interrupted or corrupt, or the disk is full. The state is unchanged, and the
+            // leader retries.
             Err(error) if has_failed || leaves_state_unchanged(error.kind()) => {
                 tracing::warn!(name: "raft.snapshot.failed", %node, %last, %error, "snapshot not installed");
                 Ok(false)

@@ -14,7 +14,8 @@ use crate::storage::RaftLogReader;
 use crate::sync::lock;
 use crate::types::{Index, LogId, TypeConfig};
 
-/// Read errors may be transient, so the engine retries. After this many in a row, a snapshot replaces the unreadable entries.
+/// Read errors may be transient, so the engine retries. After this many in a row, a snapshot replaces the
+/// unreadable entries.
 const FAILURES_MAX: u32 = 5;
 
 /// A node's reader for lagging peers.
@@ -29,7 +30,8 @@ pub(crate) trait CatchUp<C: TypeConfig>: MaybeSend + MaybeSync {
 struct State<D> {
     /// Never reads, so that it can be cloned while a read hangs.
     original: D,
-    /// The clones whose reads have succeeded. Each may have a connection or a cursor, so a new one is made only if all are busy.
+    /// The clones whose reads have succeeded. Each may have a connection or a cursor, so a new one is made
+    /// only if all are busy.
     idle: Vec<D>,
     failures: u32,
     /// A snapshot is being built to replace unreadable entries.
@@ -88,7 +90,8 @@ impl<D: Clone> State<D> {
             name: "raft.log.unreadable", node = %shared.id, %error,
             "cannot read entries for a lagging peer; it will get a snapshot if the error persists"
         );
-        // Entries written by a newer version are intact, and must not be purged because this build cannot decode them.
+        // Entries written by a newer version are intact, and must not be purged because this build cannot
+        // decode them.
         self.failures += u32::from(error.kind() != io::ErrorKind::Unsupported);
         if is_corruption(error) || FAILURES_MAX <= self.failures {
             (self.failures, self.is_replacing) = (0, true);
@@ -97,8 +100,8 @@ impl<D: Clone> State<D> {
     }
 }
 
-/// Builds a snapshot and purges the log up to it, so that lagging peers get the snapshot instead. The leader has
-/// applied the purged entries and no longer needs them.
+/// Builds a snapshot and purges the log up to it, so that lagging peers get the snapshot instead. The leader
+/// has applied the purged entries and no longer needs them.
 async fn replace_by_snapshot<C: TypeConfig>(shared: &Shared<C>) {
     if let Some(Reply::SnapshotBuilt(meta)) =
         call_engine(shared, Input::BuildSnapshot { request: RequestId(0) }).await

@@ -22,7 +22,8 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// Reports the result of `digest`. Computing it cannot change the state, so even a panic does not stop the node.
+    /// Reports the result of `digest`. Computing it cannot change the state, so even a panic does not stop
+    /// the node.
     pub(super) async fn complete(mut self, digest: BoxFuture<'static, io::Result<StateDigest>>) {
         let result = select_biased! {
             () = self.reply.cancellation().fuse() => return,

@@ -1,4 +1,5 @@
-//! A queue that holds its first item inline. A store is usually idle, so most calls then touch no heap memory.
+//! A queue that holds its first item inline. A store is usually idle, so most calls then touch no heap
+//! memory.
 
 use std::collections::VecDeque;
 

@@ -19,7 +19,7 @@ use crate::types::prefetch::prefetch;
 use crate::types::{HardState, Index, LogId, TypeConfig};
 
 use super::fifo::Fifo;
-use super::log_guard::{Check, Extent, LogGuard};
+use super::log_check::{Check, Extent, LogCheck};
 
 /// One call of the storage.
 enum Call<C: TypeConfig> {
@@ -85,7 +85,7 @@ pub(crate) struct LogWriter<C: TypeConfig> {
     hard_state: HardState<C>,
     /// As of the last call that has begun.
     extent: Extent,
-    guard: Option<Box<LogGuard<C>>>,
+    guard: Option<Box<LogCheck<C>>>,
     pub(crate) period: Period,
     /// How long the latest call took.
     pub(crate) latest_nanos: u64,
@@ -149,7 +149,7 @@ impl<C: TypeConfig> LogWriter<C> {
     /// Checks the log around each call, until [`end_install`](Self::end_install). The check before a write
     /// keeps this node's id out of a foreign log, so that a restart rejects that too. The one after it defers
     /// the response.
-    pub(crate) fn begin_install(&mut self, guard: LogGuard<C>) {
+    pub(crate) fn begin_install(&mut self, guard: LogCheck<C>) {
         self.guard = Some(guard.into());
     }
 
@@ -158,7 +158,7 @@ impl<C: TypeConfig> LogWriter<C> {
         self.queued.push_back((Call::Check(reply), self.pushed));
     }
 
-    /// Repairs the one replacement of the log that a [`LogGuard`] cannot see.
+    /// Repairs the one replacement of the log that a [`LogCheck`] cannot see.
     pub(crate) fn save_hard_state_again(&mut self) {
         self.queued.push_back((Call::SaveHardState(self.hard_state.into()), self.pushed));
     }
@@ -177,7 +177,8 @@ impl<C: TypeConfig> LogWriter<C> {
         self.has_failed
     }
 
-    /// Makes calls until one is pending, and returns the last write that has become durable. Must not be called after an error.
+    /// Makes calls until one is pending, and returns the last write that has become durable. Must not be
+    /// called after an error.
     pub(crate) fn poll(
         &mut self,
         waker: &Waker,

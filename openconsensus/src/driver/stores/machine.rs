@@ -1,4 +1,5 @@
-//! The queue in front of a state machine. All calls share it, so that no snapshot overtakes the entries before it.
+//! The queue in front of a state machine. All calls share it, so that no snapshot overtakes the entries
+//! before it.
 
 use std::future::poll_fn;
 use std::io;
@@ -45,8 +46,8 @@ pub(crate) struct Machine<C: TypeConfig> {
     /// The task that runs calls which may block. An idle node has none.
     offload: Option<Offload<C>>,
     queued: Fifo<Queued<C>>,
-    /// A digest request. It runs before all queued calls once the state has reached its index, and no batch crosses
-    /// that index.
+    /// A digest request. It runs before all queued calls once the state has reached its index, and no batch
+    /// crosses that index.
     capture: Option<Box<Capture>>,
     /// [`RaftStateMachine::failed`].
     failed: BoxFuture<'static, io::Error>,
@@ -128,13 +129,14 @@ impl<C: TypeConfig> Machine<C> {
         self.capture.is_some()
     }
 
-    /// Whether the call in flight needs [`try_complete`](Self::try_complete) or [`poll`](Self::poll), although no waker says so.
+    /// Whether the call in flight needs [`try_complete`](Self::try_complete) or [`poll`](Self::poll),
+    /// although no waker says so.
     pub(crate) fn is_unawaited(&self) -> bool {
         self.is_unawaited
     }
 
-    /// Starts the next call, which may complete at once. Requires [`can_start`](Self::can_start). Unless `is_awaited`, the end of an
-    /// `apply` that empties the queue does not wake `waker`.
+    /// Starts the next call, which may complete at once. Requires [`can_start`](Self::can_start). Unless
+    /// `is_awaited`, the end of an `apply` that empties the queue does not wake `waker`.
     pub(crate) fn start(
         &mut self,
         waker: &Waker,
@@ -259,11 +261,12 @@ impl<C: TypeConfig> Machine<C> {
         }
     }
 
-    /// Drops the queued calls, whose writes fail as `Unknown`. Then waits for the call in flight, which is never
-    /// cancelled, saves what is `unsaved`, and drops the state machine.
+    /// Drops the queued calls, whose writes fail as `Unknown`. Then waits for the call in flight, which is
+    /// never cancelled, saves what is `unsaved`, and drops the state machine.
     pub(crate) async fn close(mut self, unsaved: Option<Unsaved>) {
         self.queued = Fifo::new();
-        // The node has already stopped, and keeps its first reason. But a state that has failed must not be saved.
+        // The node has already stopped, and keeps its first reason. But a state that has failed must not be
+        // saved.
         let is_intact = poll_fn(|cx| {
             let is_intact = self.poll_call(cx.waker()).is_ok();
             if self.in_flight.is_none() { Poll::Ready(is_intact) } else { Poll::Pending }

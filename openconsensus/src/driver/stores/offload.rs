@@ -1,4 +1,5 @@
-//! A task that runs the calls of a state machine that may block, one at a time. Waking it is much cheaper than spawning a task for each.
+//! A task that runs the calls of a state machine that may block, one at a time. Waking it is much cheaper
+//! than spawning a task for each.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
@@ -31,15 +32,17 @@ struct Exchange<C: TypeConfig> {
 
 /// Decides which of the calls that a worker starts in one poll must yield first.
 ///
-/// A call may block the executor's only running thread, which also drives its timers and sockets. Tokio wakes another thread to take
-/// those over when a task yields, or when one poll wakes a second task. The first task yields, because no second may follow.
+/// A call may block the executor's only running thread, which also drives its timers and sockets. Tokio wakes
+/// another thread to take those over when a task yields, or when one poll wakes a second task. The first task
+/// yields, because no second may follow.
 #[derive(Default)]
 pub(crate) struct Yields {
     has_woken_task: bool,
 }
 
 impl Yields {
-    /// `wakes_task` is false for a task that has not been polled yet. Such a task always yields, and does not count as the first.
+    /// `wakes_task` is false for a task that has not been polled yet. Such a task always yields, and does not
+    /// count as the first.
     fn is_needed(&mut self, wakes_task: bool) -> bool {
         let is_covered = wakes_task && self.has_woken_task;
         self.has_woken_task |= wakes_task;
@@ -54,7 +57,8 @@ enum Step<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Offload<C> {
-    /// Also returns the task, which the caller must spawn. A call that fails wakes `node`, even if no owner awaits it.
+    /// Also returns the task, which the caller must spawn. A call that fails wakes `node`, even if no owner
+    /// awaits it.
     pub(super) fn new(node: Waker) -> (Self, BoxFuture<'static, ()>) {
         let exchange =
             Exchange { next: None, output: None, task: None, owner: None, yields: true, is_closed: false };
@@ -93,8 +97,8 @@ impl<C: TypeConfig> Offload<C> {
 }
 
 impl<C: TypeConfig> End<C> {
-    /// Completes at most one call per poll. The executor may queue the tasks that a call woke on this thread, where
-    /// the next call could block them.
+    /// Completes at most one call per poll. The executor may queue the tasks that a call woke on this thread,
+    /// where the next call could block them.
     fn serve(&self, step: &mut Step<C>, node: &Waker, cx: &mut Context<'_>) -> Poll<()> {
         let mut call = match std::mem::replace(step, Step::Idle) {
             Step::Running(call) => call,

@@ -174,8 +174,8 @@ fn write_stream_yields_an_error_for_each_rejected_command() {
     assert_eq!(taken(&node, &mut stream), [stopped(), stopped()]);
 }
 
-/// Uncommitted entries of an earlier term still count after their writes have failed. Otherwise a leader without a
-/// quorum would accept more in each new term.
+/// Uncommitted entries of an earlier term still count after their writes have failed. Otherwise a leader
+/// without a quorum would accept more in each new term.
 #[test]
 fn entries_of_earlier_term_count_as_uncommitted() {
     let node = leader_admitting(4);
@@ -339,7 +339,8 @@ fn log_error_reports_end_of_leadership() {
     assert_eq!(watch.missed(), 0);
 }
 
-/// Otherwise the client of a follower with a stalled disk would wait forever for a write that the cluster has applied.
+/// Otherwise the client of a follower with a stalled disk would wait forever for a write that the cluster has
+/// applied.
 #[test]
 fn forwarded_write_times_out() {
     let node = Node::leader_of_three(Config::default());

@@ -12,8 +12,8 @@ use crate::monitoring::metrics::ProgressName;
 use crate::runtime::BoxFuture;
 
 thread_local! {
-    /// The callback of [`AtFirstEvent`]. It is not a field, because a subscriber must be `Send` and single-threaded
-    /// nodes are not.
+    /// The callback of [`AtFirstEvent`]. It is not a field, because a subscriber must be `Send` and
+    /// single-threaded nodes are not.
     static FIRST: RefCell<Option<Box<dyn FnOnce()>>> = RefCell::default();
 }
 
@@ -38,8 +38,8 @@ impl Subscriber for AtFirstEvent {
     fn exit(&self, _: &Id) {}
 }
 
-/// The write arrives after the worker has failed all requests, while it waits for the hung disk. The queue must already
-/// be closed, because the worker never checks it again.
+/// The write arrives after the worker has failed all requests, while it waits for the hung disk. The queue
+/// must already be closed, because the worker never checks it again.
 #[test]
 fn write_during_shutdown_fails_despite_hung_disk() {
     let node = Node::leader(Config::default());
@@ -134,8 +134,8 @@ pub(super) fn lag_until(node: &Node, is_done: impl Fn() -> bool) {
     panic!("{:?}", node.metrics());
 }
 
-/// A corrupt entry that only a lagging follower needs must not stop the leader, nor the next leader that has the same
-/// corruption.
+/// A corrupt entry that only a lagging follower needs must not stop the leader, nor the next leader that has
+/// the same corruption.
 #[test]
 fn unreadable_entry_falls_back_to_snapshot() {
     // `InvalidData` is permanent. Other errors count as permanent only if they repeat.
@@ -147,8 +147,8 @@ fn unreadable_entry_falls_back_to_snapshot() {
     }
 }
 
-/// For example, the process briefly runs out of file descriptors. Purging the log would make every lagging follower
-/// need a snapshot.
+/// For example, the process briefly runs out of file descriptors. Purging the log would make every lagging
+/// follower need a snapshot.
 #[test]
 fn transient_read_error_is_retried_without_snapshot() {
     let node = leader_that_cannot_read(io::ErrorKind::Other);
@@ -166,7 +166,8 @@ fn transient_read_error_is_retried_without_snapshot() {
     assert_eq!(metrics.purged, LogId::ZERO);
 }
 
-/// The build may take minutes. If it blocked reads for other followers, commits that depend on them would stall.
+/// The build may take minutes. If it blocked reads for other followers, commits that depend on them would
+/// stall.
 #[test]
 fn snapshot_build_does_not_block_catch_up_of_other_followers() {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };

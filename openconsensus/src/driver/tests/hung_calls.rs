@@ -37,7 +37,8 @@ fn one_reader_serves_a_catch_up_also_after_another_has_hung() {
     }
 }
 
-/// On a disk that serves one read at a time, each repeat would delay the next read beyond the stall timeout too.
+/// On a disk that serves one read at a time, each repeat would delay the next read beyond the stall timeout
+/// too.
 #[test]
 fn read_after_a_slow_one_is_repeated_later() {
     let node = leader_without_cache();

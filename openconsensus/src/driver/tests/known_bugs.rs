@@ -1,4 +1,5 @@
-//! Driver-level bugs of other Raft implementations. Each test describes the bug and how this driver avoids it.
+//! Driver-level bugs of other Raft implementations. Each test describes the bug and how this driver avoids
+//! it.
 
 use std::assert_matches;
 
@@ -67,9 +68,9 @@ impl Node {
 
 /// RedisLabs/redisraft#23, fluree/db#1839.
 ///
-/// A leader that stepped down failed an already appended write with "no leader", which implies that it had no effect.
-/// The next leader had the entry and committed it. Here the write waits for its entry: it gets its response if the next
-/// leader commits it, and `Unknown` after a timeout.
+/// A leader that stepped down failed an already appended write with "no leader", which implies that it had no
+/// effect. The next leader had the entry and committed it. Here the write waits for its entry: it gets its
+/// response if the next leader commits it, and `Unknown` after a timeout.
 #[test]
 fn orphaned_write_gets_the_outcome_of_its_entry() {
     for is_committed in [true, false] {
@@ -92,8 +93,9 @@ fn orphaned_write_gets_the_outcome_of_its_entry() {
 
 /// Hoverbear/old-raft-rs#115, sofastack/sofa-jraft#341.
 ///
-/// Another leader's entry was applied at the index that a client waited for, and the client got that entry's response
-/// although its write was lost. Here writes are matched by index and term, and this one fails as `Dropped`.
+/// Another leader's entry was applied at the index that a client waited for, and the client got that entry's
+/// response although its write was lost. Here writes are matched by index and term, and this one fails as
+/// `Dropped`.
 #[test]
 fn write_never_gets_response_of_another_entry() {
     for count in [1, 3] {
@@ -112,9 +114,10 @@ fn write_never_gets_response_of_another_entry() {
 
 /// databendlabs/openraft#1761 (#1762) and #500.
 ///
-/// A deposed leader lagged and received a snapshot that covered the index that a client waited for. That index was then
-/// neither applied nor truncated, so the client waited forever, or the next entry searched for a client that had been
-/// purged. Here a snapshot fails exactly the writes that it covers. It names only its own last entry, so the others are `Unknown`.
+/// A deposed leader lagged and received a snapshot that covered the index that a client waited for. That
+/// index was then neither applied nor truncated, so the client waited forever, or the next entry searched for
+/// a client that had been purged. Here a snapshot fails exactly the writes that it covers. It names only its
+/// own last entry, so the others are `Unknown`.
 #[test]
 fn write_covered_by_snapshot_does_not_hang() {
     let node = Node::leader_of_three(Config::default());
@@ -144,8 +147,8 @@ fn write_covered_by_snapshot_does_not_hang() {
 
 /// etcd-io/etcd#5214 and #8975, cockroachdb/cockroach#1677, eBay/HomeStore#745.
 ///
-/// A node without a leader dropped proposals silently, and promises remained unresolved after a shutdown. Here every
-/// kind of request completes, at the latest on shutdown.
+/// A node without a leader dropped proposals silently, and promises remained unresolved after a shutdown.
+/// Here every kind of request completes, at the latest on shutdown.
 #[test]
 fn no_request_outlives_shutdown() {
     let node = Node::leader_of_three(Config::default());
@@ -176,8 +179,8 @@ fn no_request_outlives_shutdown() {
 
 /// scylladb/scylladb#10379, etcd-io/etcd#13464.
 ///
-/// A follower that had to wait for a read index served the read from its older state. Here a read completes once its
-/// index is applied, and fails if that takes too long.
+/// A follower that had to wait for a read index served the read from its older state. Here a read completes
+/// once its index is applied, and fails if that takes too long.
 #[test]
 fn read_waits_for_its_index_to_be_applied() {
     for applies_in_time in [true, false] {
@@ -205,9 +208,9 @@ fn read_waits_for_its_index_to_be_applied() {
 
 /// etcd-io/etcd#14633, cockroachdb/cockroach#31689, etcd-io/raft#11.
 ///
-/// The bytes of proposals from an earlier term, or covered by a snapshot, were never released, so eventually every
-/// proposal was rejected. Or the count was reset at each election, and memory grew without bound. Here every response
-/// releases its write's bytes, whatever the outcome.
+/// The bytes of proposals from an earlier term, or covered by a snapshot, were never released, so eventually
+/// every proposal was rejected. Or the count was reset at each election, and memory grew without bound. Here
+/// every response releases its write's bytes, whatever the outcome.
 #[test]
 fn every_outcome_releases_in_flight_bytes() {
     let limit = 1 << 10;
@@ -264,8 +267,9 @@ fn every_outcome_releases_in_flight_bytes() {
 
 /// camunda/zeebe#8283, async-raft/async-raft#76.
 ///
-/// A new leader applied its first entries, built a snapshot or wrote to disk for seconds on the loop that sends
-/// heartbeats. It was deposed, and the next leader fared no better. Here none of these blocks the worker.
+/// A new leader applied its first entries, built a snapshot or wrote to disk for seconds on the loop that
+/// sends heartbeats. It was deposed, and the next leader fared no better. Here none of these blocks the
+/// worker.
 #[test]
 fn busy_stores_do_not_delay_heartbeats() {
     for busy in ["state machine", "log"] {
@@ -296,8 +300,9 @@ fn busy_stores_do_not_delay_heartbeats() {
 
 /// databendlabs/openraft (fix eed681d5), eBay/NuRaft#407, RedisLabs/redisraft#449.
 ///
-/// A snapshot was installed while a batch of entries was being applied. The batch then finished on top of the restored
-/// state, and the applied index moved back. Here the applier owns the state machine and makes one call at a time.
+/// A snapshot was installed while a batch of entries was being applied. The batch then finished on top of the
+/// restored state, and the applied index moved back. Here the applier owns the state machine and makes one
+/// call at a time.
 #[test]
 fn snapshot_install_waits_for_apply() {
     let node = Node::leader_of_three(Config::default());
@@ -321,8 +326,9 @@ fn snapshot_install_waits_for_apply() {
 
 /// databendlabs/openraft#1960 (#1964).
 ///
-/// Write completions went through a channel that keeps only the latest value. That value belonged to an earlier term,
-/// so the leader's durable index never advanced. Here the id of the last completed write implies all earlier ones.
+/// Write completions went through a channel that keeps only the latest value. That value belonged to an
+/// earlier term, so the leader's durable index never advanced. Here the id of the last completed write
+/// implies all earlier ones.
 #[test]
 fn last_write_completion_implies_earlier_ones() {
     let node = Node::leader_of_three(Config::default());
@@ -339,8 +345,8 @@ fn last_write_completion_implies_earlier_ones() {
 
 /// hashicorp/raft#717.
 ///
-/// The heartbeat thread saved a higher term after the store had been closed. Here a stopped node accepts no messages
-/// and makes no further log calls.
+/// The heartbeat thread saved a higher term after the store had been closed. Here a stopped node accepts no
+/// messages and makes no further log calls.
 #[test]
 fn no_log_writes_after_shutdown() {
     let node = Node::leader_of_three(Config::default());
@@ -359,8 +365,8 @@ fn no_log_writes_after_shutdown() {
 
 /// hashicorp/raft#695 (#701).
 ///
-/// One task read the term for a new entry, and another raised the term before the entry was stored. Here the engine
-/// owns both, so an entry has the term in which this node led, and is stored before the higher term.
+/// One task read the term for a new entry, and another raised the term before the entry was stored. Here the
+/// engine owns both, so an entry has the term in which this node led, and is stored before the higher term.
 #[test]
 fn write_racing_with_higher_term_keeps_its_term() {
     let node = Node::leader_of_three(Config::default());
@@ -390,9 +396,9 @@ fn write_racing_with_higher_term_keeps_its_term() {
 
 /// rabbitmq/ra#557 and #558, lavinmq/lavinmq#2151, tarantool/tarantool#12292.
 ///
-/// A failed truncation was ignored, and the next entries were appended after the stale ones. Or a failed fsync was
-/// retried and reported as successful. Here the first error of any log call stops the node, and no later write is
-/// acknowledged.
+/// A failed truncation was ignored, and the next entries were appended after the stale ones. Or a failed
+/// fsync was retried and reported as successful. Here the first error of any log call stops the node, and no
+/// later write is acknowledged.
 #[test]
 fn no_log_call_follows_an_error() {
     for failing in ["truncate", "append", "save_hard_state"] {
@@ -421,9 +427,10 @@ fn no_log_call_follows_an_error() {
 
 /// camunda/zeebe#10202 and #4451, RATIS-2056, rabbitmq/ra#562.
 ///
-/// A node crashed between installing a snapshot and clearing its log, and kept a log that ended before the snapshot, so
-/// its next entry left a gap. Here recovery resets the log to start after the snapshot. If the state is ahead of the
-/// log for any other reason, or the log starts after the state, data is lost and the node does not start.
+/// A node crashed between installing a snapshot and clearing its log, and kept a log that ended before the
+/// snapshot, so its next entry left a gap. Here recovery resets the log to start after the snapshot. If the
+/// state is ahead of the log for any other reason, or the log starts after the state, data is lost and the
+/// node does not start.
 #[test]
 fn short_log_is_reset_to_snapshot_or_rejected() {
     let start = |log: &FakeLog, applied: LogId, snapshot: Option<LogId>| {
@@ -478,9 +485,9 @@ fn short_log_is_reset_to_snapshot_or_rejected() {
 
 /// dgraph-io/dgraph#2707, tikv/tikv#2341, RedisLabs/raft#162.
 ///
-/// A peer received a whole snapshot and then went silent. The end of the transfer was never reported, and the leader
-/// stayed in the snapshot state forever. Here a transfer times out whatever the peer and the network do, and is then
-/// restarted.
+/// A peer received a whole snapshot and then went silent. The end of the transfer was never reported, and the
+/// leader stayed in the snapshot state forever. Here a transfer times out whatever the peer and the network
+/// do, and is then restarted.
 #[test]
 fn unacknowledged_snapshot_transfer_is_restarted() {
     for reads_snapshots in [false, true] {

@@ -19,8 +19,8 @@ fn run_to_end<T>(node: &Node, future: impl Future<Output = T>) -> T {
     panic!("the future is blocked: {:?}", node.metrics().queues);
 }
 
-/// If an unpolled future could hold capacity, a batch that needs the whole limit would wait forever, and so would all
-/// later writes.
+/// If an unpolled future could hold capacity, a batch that needs the whole limit would wait forever, and so
+/// would all later writes.
 #[test]
 fn unpolled_write_blocks_no_other_write() {
     let node = leader_admitting(4);
@@ -33,7 +33,8 @@ fn unpolled_write_blocks_no_other_write() {
     drop((in_flight, unpolled));
 }
 
-/// A client that stops reading its write stream must not hold capacity, or it could stop all writes of the leader.
+/// A client that stops reading its write stream must not hold capacity, or it could stop all writes of the
+/// leader.
 #[test]
 fn unread_stream_blocks_no_other_write() {
     let node = leader_admitting(4);
@@ -49,8 +50,8 @@ fn unread_stream_blocks_no_other_write() {
     assert!(run_to_end(&node, others.remove(0)).is_ok());
 }
 
-/// Clients time out and retry while nothing commits. Their cancelled commands must neither accumulate nor be applied
-/// later.
+/// Clients time out and retry while nothing commits. Their cancelled commands must neither accumulate nor be
+/// applied later.
 #[test]
 fn cancelled_queued_writes_are_removed() {
     let node = leader_admitting(4);
@@ -95,7 +96,8 @@ fn small_write_waits_for_one_part_of_large_batch() {
     );
 }
 
-/// A deposed leader's writes fill the limit. Queued writes must be redirected at once, not after those have timed out.
+/// A deposed leader's writes fill the limit. Queued writes must be redirected at once, not after those have
+/// timed out.
 #[test]
 fn losing_leadership_rejects_queued_writes_at_once() {
     let node = leader_admitting(4);

@@ -246,8 +246,8 @@ fn unresponsive_learner_is_still_catching_up() {
     assert_eq!(node.runtime.run_until(again), Some(Err(ChangeMembershipError::Join(silent))));
 }
 
-/// The node may be running and reject the connection, for example because of another cluster name. The operator needs
-/// that reason.
+/// The node may be running and reject the connection, for example because of another cluster name. The
+/// operator needs that reason.
 #[test]
 fn join_error_includes_network_failure() {
     let node = Node::leader(Config::default());
@@ -292,7 +292,8 @@ fn removed_node_keeps_its_address() {
     assert_eq!(node.network.with(|state| state.without_address.clone()), [0_u64; 0]);
 }
 
-/// A voter that has moved must get the responses to its vote requests, although its recorded address is outdated.
+/// A voter that has moved must get the responses to its vote requests, although its recorded address is
+/// outdated.
 #[test]
 fn unreachable_peer_gets_copies_on_inbound_route() {
     let node = Node::leader_of_three(Config::default());

@@ -29,7 +29,8 @@ const TIMEOUT: Duration = Duration::from_millis(1000);
 /// A fault of one `send_snapshot` call.
 #[derive(Clone, Copy, Debug)]
 enum LinkFault {
-    /// The connection breaks after `after` bytes have arrived. Another `lost` bytes were sent but never arrive.
+    /// The connection breaks after `after` bytes have arrived. Another `lost` bytes were sent but never
+    /// arrive.
     Disconnect { after: usize, lost: usize },
     /// The connection stalls after `after` bytes have arrived.
     Stall { after: usize },
@@ -209,7 +210,8 @@ impl Fixture {
         Self { receiver, sender, network, bytes, last, _cancel }
     }
 
-    /// The result that the sender has reported to its engine, if any: the installed index, or `None` for a failure.
+    /// The result that the sender has reported to its engine, if any: the installed index, or `None` for a
+    /// failure.
     fn reported(&self) -> Option<Option<u64>> {
         let mut reported = Vec::new();
         self.sender.inbox.take_now(&mut reported);

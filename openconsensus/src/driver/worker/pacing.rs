@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 /// Rounds that follow each other this closely mean that the worker is busy.
 const SHORT_PAUSE: Duration = Duration::from_micros(50);
 
-/// A longer pause means that the worker waits for a disk or a network. Spinning would then only waste CPU time.
+/// A longer pause means that the worker waits for a disk or a network. Spinning would then only waste CPU
+/// time.
 const LONG_PAUSE: Duration = Duration::from_micros(200);
 /// The worker then does not spin for this many rounds.
 const ROUNDS_WITHOUT_SPINS: u32 = 16;
 
-/// A busy worker polls for input before it sleeps, because waking a thread costs hundreds of polls. The number of polls
-/// doubles if they find input and halves if they do not, within these bounds. Other tasks of the thread run between two
-/// polls.
+/// A busy worker polls for input before it sleeps, because waking a thread costs hundreds of polls. The
+/// number of polls doubles if they find input and halves if they do not, within these bounds. Other tasks of
+/// the thread run between two polls.
 const SPINS_MIN: u32 = 32;
 const SPINS_MAX: u32 = 512;
 
@@ -38,8 +39,8 @@ impl Pacing {
         }
     }
 
-    /// Whether to let other tasks run before the next round. Executors often run a woken task at once, ahead of the clients that are
-    /// about to add to its batch.
+    /// Whether to let other tasks run before the next round. Executors often run a woken task at once, ahead
+    /// of the clients that are about to add to its batch.
     pub(super) fn yields(&mut self) -> bool {
         std::mem::take(&mut self.has_slept) && self.is_busy
     }

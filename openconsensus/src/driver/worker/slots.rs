@@ -41,8 +41,8 @@ pub(super) struct Slots<C: TypeConfig> {
     visited: usize,
     /// This round's messages, linked into one list per slot.
     envelopes: Vec<Envelope<C>>,
-    /// A deadline that moves later keeps its earlier timer, so most visits change nothing here. A timer that its
-    /// slot no longer names is cancelled, and is never at the top.
+    /// A deadline that moves later keeps its earlier timer, so most visits change nothing here. A timer that
+    /// its slot no longer names is cancelled, and is never at the top.
     timers: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The slots that have been visited since they were last settled.
     unsettled: Vec<usize>,
@@ -117,8 +117,8 @@ impl<C: TypeConfig> Slots<C> {
         slot
     }
 
-    /// Queues a message for this round's visit to its recipient, or drops it if that node does not run here. Calls `missed` if it drops one of
-    /// a leader or candidate.
+    /// Queues a message for this round's visit to its recipient, or drops it if that node does not run here.
+    /// Calls `missed` if it drops one of a leader or candidate.
     #[inline]
     pub(super) fn route(&mut self, message: Message<C>, missed: impl FnOnce(GroupId)) {
         let Some(route) = message.route else { return };
@@ -215,7 +215,8 @@ impl<C: TypeConfig> Slots<C> {
         }
     }
 
-    /// Advances the pipeline of prefetches by one visit. The nearer a visit is, the deeper its pointers are followed.
+    /// Advances the pipeline of prefetches by one visit. The nearer a visit is, the deeper its pointers are
+    /// followed.
     #[inline(never)]
     fn prefetch(&self, round: &mut Round<C>) {
         let due = &self.due[self.visited..];

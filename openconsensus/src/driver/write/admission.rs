@@ -87,8 +87,8 @@ impl<C: TypeConfig> Admission<C> {
         self.applied_version.load(Ordering::Relaxed).max(1)
     }
 
-    /// Commands up to this version need no check of the members, because a member that lacks the version cannot follow
-    /// this node anyway.
+    /// Commands up to this version need no check of the members, because a member that lacks the version
+    /// cannot follow this node anyway.
     pub(crate) fn version_floor(&self) -> u32 {
         self.version_in_use().max(C::SCHEMA.oldest())
     }

@@ -17,7 +17,8 @@ pub(crate) struct CallCost {
     /// The latest larger call: its entries after the first, and its time.
     pub(super) batch: Option<(f64, f64)>,
     measured_at: Option<Instant>,
-    /// An overload has lasted since the previous call began. It may end with that call, and return with the next.
+    /// An overload has lasted since the previous call began. It may end with that call, and return with the
+    /// next.
     pub(crate) is_needed: bool,
 }
 
@@ -46,7 +47,8 @@ impl CallCost {
 
     /// Whether the call that begins now should have only one entry.
     pub(crate) fn begin_measurement(&mut self, now: Instant) -> bool {
-        // It counts from the end of the previous measurement. Two long ones in a row would make `apply` look stuck.
+        // It counts from the end of the previous measurement. Two long ones in a row would make `apply` look
+        // stuck.
         let interval =
             HORIZON + Duration::from_secs_f64(self.singles[0] + TIME_PER_MEASUREMENT * self.single());
         let is_due = self.measured_at.is_none_or(|at| at + interval <= now);

@@ -1,4 +1,5 @@
-//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes and the [`Limit`] allow.
+//! The queue of client writes. The worker takes commands from it as the limit on in-flight bytes and the
+//! [`Limit`] allow.
 
 mod chunk;
 mod control;
@@ -28,9 +29,9 @@ use chunk::{Chunk, Tally};
 
 /// The commands that have not reached the engine yet, in arrival order.
 ///
-/// Only the worker takes commands out, and it passes them to the engine at once, so a caller cannot hold capacity that
-/// it does not use. A write proceeds even if its future is not polled. Dropping the future removes the command from the
-/// queue.
+/// Only the worker takes commands out, and it passes them to the engine at once, so a caller cannot hold
+/// capacity that it does not use. A write proceeds even if its future is not polled. Dropping the future
+/// removes the command from the queue.
 pub(crate) struct WriteQueue<C: TypeConfig> {
     state: Mutex<State<C>>,
     /// The bytes of the commands that have been taken and have no response yet.
@@ -50,8 +51,8 @@ pub(crate) struct WriteQueue<C: TypeConfig> {
 
 struct State<C: TypeConfig> {
     chunks: VecDeque<Chunk<C>>,
-    /// Empty buffers for new chunks. Freeing memory that another thread allocated causes allocator contention, so the
-    /// worker returns the buffers that it has emptied.
+    /// Empty buffers for new chunks. Freeing memory that another thread allocated causes allocator
+    /// contention, so the worker returns the buffers that it has emptied.
     spare_buffers: Vec<Commands<C>>,
     /// All commands in the queue.
     queued: Tally,
@@ -108,8 +109,8 @@ impl<C: TypeConfig> From<Busy> for WriteError<C> {
     }
 }
 
-/// A window is submitted in this many parts. As one message it would complete at once, and the links would idle
-/// until the next.
+/// A window is submitted in this many parts. As one message it would complete at once, and the links would
+/// idle until the next.
 const PARTS: u64 = 8;
 
 /// Each node of a host may use the host's budget divided by this, until all together hold twice the budget.
@@ -122,8 +123,8 @@ pub(crate) fn write_bytes(command_bytes: u64) -> u64 {
 }
 
 impl<C: TypeConfig> WriteQueue<C> {
-    /// `in_flight_max` limits the sum over all queues that share `host_in_flight`. `signal` is raised when there are
-    /// commands to take.
+    /// `in_flight_max` limits the sum over all queues that share `host_in_flight`. `signal` is raised when
+    /// there are commands to take.
     pub(crate) fn new(
         in_flight_max: u64,
         host_in_flight: Option<Arc<AtomicU64>>,
@@ -196,7 +197,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         let (mut state, bytes) = (lock(&self.state), write_bytes(size));
         self.check_shedding(&state, mode)?;
         let seq = state.next_seq;
-        // A chunk waits long only under overload. Otherwise its time is close enough, and saves reading the clock.
+        // A chunk waits long only under overload. Otherwise its time is close enough, and saves reading the
+        // clock.
         let now = state.overload.is_some().then(|| self.clock.now());
         if let Some(last) = state.chunks.back_mut()
             && last.mode == mode
@@ -274,8 +276,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         responder.on_commit = on_commit;
         state.next_seq += commands.len() as u64;
         state.queued += Tally::new(mode, Load { commands: commands.len() as u64, bytes });
-        // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is released. A
-        // try-write always wakes it, to be rejected promptly.
+        // Only the first chunk needs to wake the worker, which checks the queue itself when capacity is
+        // released. A try-write always wakes it, to be rejected promptly.
         state.has_try_writes |= mode == EnqueueMode::TryBatch;
         let wakes_worker = state.count_call() || state.chunks.is_empty() || state.has_try_writes;
         state.chunks.push_back(Chunk { commands, responder, bytes, since, mode });
@@ -286,8 +288,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         Ok(handle)
     }
 
-    /// Removes the `count` commands from sequence number `seq` on, if they are still queued. Their caller has dropped
-    /// its future, after waiting from `since` on.
+    /// Removes the `count` commands from sequence number `seq` on, if they are still queued. Their caller has
+    /// dropped its future, after waiting from `since` on.
     pub(crate) fn cancel(&self, seq: u64, count: usize, mode: EnqueueMode, since: Instant) {
         let mut state = lock(&self.state);
         if state.overload.is_some() && 0 < mode.calls(count as u64) {
@@ -316,9 +318,10 @@ impl<C: TypeConfig> WriteQueue<C> {
         drop((cancelled, emptied));
     }
 
-    /// Takes chunks from the front while there is capacity, up to `count_max` commands and `bytes_max` bytes. The last
-    /// chunk may exceed `count_max`, and the first command or batch may exceed `bytes_max`. All have the same
-    /// precondition, and some are [taken alone](Commands::is_alone). A light load does not call `limit`.
+    /// Takes chunks from the front while there is capacity, up to `count_max` commands and `bytes_max` bytes.
+    /// The last chunk may exceed `count_max`, and the first command or batch may exceed `bytes_max`. All have
+    /// the same precondition, and some are [taken alone](Commands::is_alone). A light load does not call
+    /// `limit`.
     pub(crate) fn take(
         &self,
         count_max: usize,
@@ -430,8 +433,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         Some(Taken { commands, responders, callers, since, is_drained, is_timed })
     }
 
-    /// Removes the try-writes if they would have to wait, and returns them with the state of the queue. `is_held` says that the engine
-    /// accepts no writes.
+    /// Removes the try-writes if they would have to wait, and returns them with the state of the queue.
+    /// `is_held` says that the engine accepts no writes.
     pub(crate) fn take_try_writes(&self, is_held: bool) -> Option<(Vec<Responder<C>>, Busy)> {
         let mut state = lock(&self.state);
         if !state.has_try_writes || !is_held && !self.is_blocked(&state) {
@@ -442,8 +445,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         Some((state.remove(|chunk| chunk.mode == EnqueueMode::TryBatch), busy))
     }
 
-    /// Whether there are commands to take or try-writes to reject. `is_held` tells whether the engine accepts no writes
-    /// now.
+    /// Whether there are commands to take or try-writes to reject. `is_held` tells whether the engine accepts
+    /// no writes now.
     pub(crate) fn has_work(&self, is_held: impl FnOnce() -> bool) -> bool {
         let state = lock(&self.state);
         match (self.has_capacity(&state), state.has_try_writes) {
@@ -459,7 +462,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         0 < self.takeable(state)
     }
 
-    /// Whether the first command cannot be taken soon. At the start of a burst, the window may be about to grow.
+    /// Whether the first command cannot be taken soon. At the start of a burst, the window may be about to
+    /// grow.
     fn is_blocked(&self, state: &State<C>) -> bool {
         let lasts =
             |first| state.overload.as_deref().is_some_and(Overload::is_lasting) || !self.fits_share(first);
@@ -489,9 +493,9 @@ impl<C: TypeConfig> WriteQueue<C> {
         self.in_flight.load(Ordering::Acquire)
     }
 
-    /// How many commands of the first chunk can be taken. A node with nothing in flight may always take the minimum,
-    /// whatever its size and whatever other nodes of the host hold. A blocked queue therefore waits only for its own
-    /// responses, so a release on another node need not wake it.
+    /// How many commands of the first chunk can be taken. A node with nothing in flight may always take the
+    /// minimum, whatever its size and whatever other nodes of the host hold. A blocked queue therefore waits
+    /// only for its own responses, so a release on another node need not wake it.
     fn takeable(&self, state: &State<C>) -> usize {
         let Some(first) = state.chunks.front() else { return 0 };
         let room = self.room(state);
@@ -505,9 +509,9 @@ impl<C: TypeConfig> WriteQueue<C> {
         }
     }
 
-    /// How many bytes this node may have in flight. On a host that is half of what the other nodes leave free, so one
-    /// hung group never exhausts the budget. Each node also has a small reserve, so many hung groups do not starve it
-    /// either.
+    /// How many bytes this node may have in flight. On a host that is half of what the other nodes leave
+    /// free, so one hung group never exhausts the budget. Each node also has a small reserve, so many hung
+    /// groups do not starve it either.
     fn share(&self) -> u64 {
         let (own, max) = (self.in_flight(), self.in_flight_max.load(Ordering::Relaxed));
         self.host_in_flight.as_ref().map_or(max, |host| {
@@ -532,8 +536,8 @@ impl<C: TypeConfig> WriteQueue<C> {
         state.spare_buffers = Vec::new();
     }
 
-    /// Returns `count` commands in flight to the budget, which count as this many `calls`. `bytes` is their charge, which is zero
-    /// if they were never taken or are released already.
+    /// Returns `count` commands in flight to the budget, which count as this many `calls`. `bytes` is their
+    /// charge, which is zero if they were never taken or are released already.
     pub(crate) fn release(&self, count: usize, calls: u64, bytes: u64) {
         if bytes == 0 {
             return;

@@ -1,7 +1,7 @@
 //! Delivers the outcome of each write to its caller.
 //!
-//! Consecutive commands share one array of response slots, which saves an allocation per write. A [`Responder`] fills a
-//! range of the slots, and each caller reads its own through a [`ResponseHandle`].
+//! Consecutive commands share one array of response slots, which saves an allocation per write. A
+//! [`Responder`] fills a range of the slots, and each caller reads its own through a [`ResponseHandle`].
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -19,8 +19,8 @@ use crate::types::{Index, LogId, TypeConfig};
 
 use super::queue::{EnqueueMode, WriteQueue};
 
-/// The most callers that share one slot array. One caller that never takes its response keeps the whole array in
-/// memory.
+/// The most callers that share one slot array. One caller that never takes its response keeps the whole array
+/// in memory.
 pub(crate) const CALLERS_PER_ARRAY_MAX: usize = 64;
 
 /// The result of one command. The error is boxed because it is large and rare.
@@ -68,8 +68,8 @@ impl<C: TypeConfig> State<C> {
 
 /// The sending half for a run of consecutive commands.
 ///
-/// Dropping it fails the remaining commands with [`WriteError::Unknown`], so every caller gets a response even if a
-/// task panics or is dropped.
+/// Dropping it fails the remaining commands with [`WriteError::Unknown`], so every caller gets a response
+/// even if a task panics or is dropped.
 pub(crate) struct Responder<C: TypeConfig> {
     array: Arc<SlotArray<C>>,
     /// The slots that are still to be filled.
@@ -78,7 +78,8 @@ pub(crate) struct Responder<C: TypeConfig> {
     entry: LogId,
     /// The remaining commands' charge against the in-flight limit.
     bytes: u64,
-    /// For a single command whose caller waits only for the commit. The charge remains until the command is applied.
+    /// For a single command whose caller waits only for the commit. The charge remains until the command is
+    /// applied.
     pub(super) on_commit: Option<oneshot::Sender<LogId>>,
 }
 
@@ -159,8 +160,8 @@ impl<C: TypeConfig> Responder<C> {
         drop(state);
         self.slots.start += count;
         self.bytes -= bytes;
-        // Wake outside the lock. A waker may be the last reference to a task that holds another `ResponseHandle`, and
-        // dropping the task may then take the same lock.
+        // Wake outside the lock. A waker may be the last reference to a task that holds another
+        // `ResponseHandle`, and dropping the task may then take the same lock.
         wakers.into_iter().chain(last).for_each(Waker::wake);
     }
 
@@ -245,7 +246,8 @@ impl<C: TypeConfig> Drop for Responder<C> {
     }
 }
 
-/// The receiving half for one call, which has one or more commands. Dropping it cancels those that are still queued.
+/// The receiving half for one call, which has one or more commands. Dropping it cancels those that are still
+/// queued.
 pub(crate) struct ResponseHandle<C: TypeConfig> {
     array: Arc<SlotArray<C>>,
     slots: Range<usize>,
@@ -308,8 +310,8 @@ impl<C: TypeConfig> Drop for ResponseHandle<C> {
     }
 }
 
-/// Returns `Ok` if all commands were applied, and the first error if certainly none was. Any mixture is `Unknown`,
-/// because the caller cannot safely retry it.
+/// Returns `Ok` if all commands were applied, and the first error if certainly none was. Any mixture is
+/// `Unknown`, because the caller cannot safely retry it.
 fn combine<C: TypeConfig>(
     first: LogId,
     mut outcomes: Vec<Slot<C>>,
@@ -335,9 +337,9 @@ fn combine<C: TypeConfig>(
     Err(WriteError::Unknown { log_id: LogId::new(first.term, index) })
 }
 
-/// Responds to the callers that wait for `entries`, which have just been applied. `commands` is the number of entries
-/// that hold a command, and `outcomes` has one item for each. Those without a caller go to `unclaimed`. Returns the awaited log ids that
-/// were superseded.
+/// Responds to the callers that wait for `entries`, which have just been applied. `commands` is the number of
+/// entries that hold a command, and `outcomes` has one item for each. Those without a caller go to
+/// `unclaimed`. Returns the awaited log ids that were superseded.
 pub(crate) fn respond_to_applied<C: TypeConfig>(
     entries: &Entries<C>,
     commands: usize,

@@ -1,5 +1,5 @@
-//! How many writes a node keeps in flight: `rate × (fixed latency + backlog)`. The [`Rate`] of `apply` limits their
-//! number, and that of replication their size.
+//! How many writes a node keeps in flight: `rate × (fixed latency + backlog)`. The [`Rate`] of `apply` limits
+//! their number, and that of replication their size.
 //!
 //! A limit in bytes alone admits minutes of work for a slow state machine, and an appended write cannot be
 //! cancelled.
@@ -76,8 +76,8 @@ pub(crate) struct Limit {
     pub(super) load: Load,
     /// The entries that the state machine has yet to reach, including those of other nodes.
     pub(super) occupied: u64,
-    /// The links carry this much within the fixed latency. Splitting a shorter queue would gain less than it loses,
-    /// because its second part waits for another fsync.
+    /// The links carry this much within the fixed latency. Splitting a shorter queue would gain less than it
+    /// loses, because its second part waits for another fsync.
     pub(super) unsplit_bytes: u64,
 }
 
@@ -108,8 +108,8 @@ impl Window {
         // After its commit, an entry waits for the call of `apply` in flight, and for its own.
         let fixed = situation.commit.usual + 2.0 * self.call.fixed();
         let backlog = situation.backlog.unwrap_or(BACKLOG);
-        // A short backlog has no margin for a commit that takes longer than assumed, as through a distant follower.
-        // Only half counts, because the window's own queue on a link also lengthens the commit.
+        // A short backlog has no margin for a commit that takes longer than assumed, as through a distant
+        // follower. Only half counts, because the window's own queue on a link also lengthens the commit.
         let margin = (self.commit_seconds - situation.commit.usual)
             .clamp(0.0, HORIZON.saturating_sub(backlog).as_secs_f64());
         let time = fixed + backlog.as_secs_f64() + margin / 2.0;
@@ -137,8 +137,8 @@ impl Window {
 
     /// Times `request`, unless another write is being timed. `bytes` are in flight with it.
     ///
-    /// A window is submitted in parts. With a short backlog they may all complete together, and the first alone
-    /// would never show that the rate has risen. So the last is timed then.
+    /// A window is submitted in parts. With a short backlog they may all complete together, and the first
+    /// alone would never show that the rate has risen. So the last is timed then.
     pub(crate) fn on_submitted(
         &mut self,
         now: Instant,
@@ -192,8 +192,8 @@ impl Window {
     }
 }
 
-/// Each node keeps this much in flight, so it shrinks with a short backlog. Two commands still overlap a commit
-/// with a call of `apply`.
+/// Each node keeps this much in flight, so it shrinks with a short backlog. Two commands still overlap a
+/// commit with a call of `apply`.
 fn floor(backlog: Duration) -> Load {
     let share = if backlog < HORIZON { backlog.div_duration_f64(BACKLOG) } else { 1.0 };
     FLOOR.map(|amount| ((amount as f64 * share) as u64).max(2))

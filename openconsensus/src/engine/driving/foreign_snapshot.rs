@@ -5,7 +5,8 @@ use crate::message::SnapshotMeta;
 use crate::storage::AppliedState;
 use crate::types::{Membership, MembershipAt, StoreId, TypeConfig};
 
-/// Fails if the snapshot beside the state `applied` was copied from another cluster. The node would install or send it.
+/// Fails if the snapshot beside the state `applied` was copied from another cluster. The node would install
+/// or send it.
 ///
 /// Two cluster ids alone prove nothing, because a recovery changes the id within one log.
 pub(super) fn check<C: TypeConfig>(
@@ -30,8 +31,8 @@ pub(super) fn check<C: TypeConfig>(
     )))
 }
 
-/// Fails unless `next`, the first membership in the log after a snapshot or state with the membership `stored`, continues
-/// that cluster. Only a recovery begins another one, and with a single node.
+/// Fails unless `next`, the first membership in the log after a snapshot or state with the membership
+/// `stored`, continues that cluster. Only a recovery begins another one, and with a single node.
 pub(crate) fn check_next<C: TypeConfig>(
     stored: &Membership<C>,
     next: Option<&MembershipAt<C>>,

@@ -1,10 +1,12 @@
-//! Detects a stored membership whose ids a codec has dropped. A node that its membership does not identify never campaigns.
+//! Detects a stored membership whose ids a codec has dropped. A node that its membership does not identify
+//! never campaigns.
 
 use crate::engine::Recovered;
 use crate::error::StartError;
 use crate::types::{MembershipAt, TypeConfig};
 
-/// Fails if the effective membership has certainly lost this node's store id, and warns if it may have lost an id.
+/// Fails if the effective membership has certainly lost this node's store id, and warns if it may have lost
+/// an id.
 pub(super) fn check<C: TypeConfig>(recovered: &Recovered<C>) -> Result<(), StartError> {
     let Recovered { id, hard_state, last, .. } = recovered;
     let (part, MembershipAt { log_id, membership }) = match recovered.memberships.last() {
@@ -16,7 +18,8 @@ pub(super) fn check<C: TypeConfig>(recovered: &Recovered<C>) -> Result<(), Start
         return Ok(());
     }
     let has_store = |id: &C::NodeId| membership.store(*id).is_some();
-    // A node that is joining a recovered cluster may have only entries from before the recovery, which are of earlier terms.
+    // A node that is joining a recovered cluster may have only entries from before the recovery, which are of
+    // earlier terms.
     if !has_store(id) && last.term == hard_state.term {
         return Err(StartError::Incompatible(format!(
             "the {part} returns the membership {log_id} without its store ids, so node {id} could never lead. The disk is not at \

@@ -69,7 +69,8 @@ impl Fate {
         if purged.index <= entry.index {
             if engine.has_entry(entry) { Self::Committed } else { Self::Dropped }
         } else if entry.term == purged.term {
-            // One leader has appended both, and a log with the later entry has the earlier one (Log Matching).
+            // One leader has appended both, and a log with the later entry has the earlier one (Log
+            // Matching).
             Self::Committed
         } else if purged.term < entry.term {
             // Terms never decrease along the log.
@@ -80,8 +81,8 @@ impl Fate {
     }
 }
 
-/// The results of applied commands that no caller has got, in index order. The commit of a forwarded write may overtake the leader's
-/// response, which names its entries.
+/// The results of applied commands that no caller has got, in index order. The commit of a forwarded write
+/// may overtake the leader's response, which names its entries.
 pub(crate) struct Unclaimed<T>(VecDeque<(LogId, Option<T>)>);
 
 impl<T> Unclaimed<T> {
@@ -120,16 +121,17 @@ pub(crate) fn write_error<C: TypeConfig>(reply: Reply<C>) -> WriteError<C> {
     }
 }
 
-/// The writes that have been appended but not yet passed to the state machine, identified by index *and* term.
+/// The writes that have been appended but not yet passed to the state machine, identified by index *and*
+/// term.
 ///
-/// A write is resolved when an entry is applied at its index, never when its entry is truncated: another leader that
-/// has the truncated entry may still commit it (Raft paper, figure 8).
+/// A write is resolved when an entry is applied at its index, never when its entry is truncated: another
+/// leader that has the truncated entry may still commit it (Raft paper, figure 8).
 pub(crate) struct Pending<R> {
-    /// The writes that this node appended as leader, in index order. All have one term, which may have ended since the
-    /// last call of [`keep_only`](Self::keep_only).
+    /// The writes that this node appended as leader, in index order. All have one term, which may have ended
+    /// since the last call of [`keep_only`](Self::keep_only).
     pub(crate) leading: VecDeque<R>,
-    /// The writes that another leader appended, or this node in an earlier term or while it cannot commit, each with its deadline. Several may
-    /// have the same index and different terms.
+    /// The writes that another leader appended, or this node in an earlier term or while it cannot commit,
+    /// each with its deadline. Several may have the same index and different terms.
     orphans: Vec<(R, Instant)>,
     /// The entries before this index have been passed to the state machine.
     end: Index,
@@ -159,7 +161,8 @@ impl<R: Run> Pending<R> {
         }
     }
 
-    /// Adds writes that this node has just appended, starting at `first`. Those of other terms must have been orphaned.
+    /// Adds writes that this node has just appended, starting at `first`. Those of other terms must have been
+    /// orphaned.
     pub(crate) fn appended(&mut self, first: LogId, runs: Runs<R>) {
         assert!(!self.has_other_than(Some(first.term)), "writes of an earlier term were not orphaned");
         self.leading.extend(assign_log_ids(first, runs));
@@ -169,14 +172,15 @@ impl<R: Run> Pending<R> {
     fn appended_elsewhere<C: TypeConfig>(&mut self, engine: &Engine<C>, now: Instant, runs: Runs<R>) {
         let deadline = now + millis(engine.config().tuning.read_timeout_ms);
         for mut run in runs {
-            // The leader's response may arrive after the entries have gone to the state machine. `review` ends those writes.
+            // The leader's response may arrive after the entries have gone to the state machine. `review`
+            // ends those writes.
             let tail = (run.entry().index < self.end).then(|| split_at_index(&mut run, self.end)).flatten();
             self.orphans.extend([run].into_iter().chain(tail).map(|run| (run, deadline)));
         }
     }
 
-    /// Notifies the callers that wait only for the commit of an entry up to `index`. Another entry may have been
-    /// committed in its place, which `is_in_log` tells.
+    /// Notifies the callers that wait only for the commit of an entry up to `index`. Another entry may have
+    /// been committed in its place, which `is_in_log` tells.
     #[inline]
     pub(crate) fn committed(&mut self, index: Index, is_in_log: impl Fn(LogId) -> bool) {
         let notify = |run: &mut R| {
@@ -194,8 +198,9 @@ impl<R: Run> Pending<R> {
         }
     }
 
-    /// Starts the timeout of the writes that this node cannot commit any more. Ends those whose entries were applied before the leader's
-    /// response, and those that a former leader has lost: the log may not reach their indexes before their deadlines.
+    /// Starts the timeout of the writes that this node cannot commit any more. Ends those whose entries were
+    /// applied before the leader's response, and those that a former leader has lost: the log may not reach
+    /// their indexes before their deadlines.
     #[inline(always)]
     pub(crate) fn review<C: TypeConfig>(&mut self, engine: &Engine<C>, now: Instant, sink: &mut R::Sink) {
         self.orphan_others(engine, now, engine.leading_term().filter(|_| !engine.is_commit_blocked()));
@@ -221,8 +226,8 @@ impl<R: Run> Pending<R> {
         self.leading.front().is_some_and(|run| Some(run.entry().term) != term)
     }
 
-    /// Orphans the writes of any term but `term`, which is `None` unless this node leads and commits. Their fate is unknown
-    /// from `deadline` on.
+    /// Orphans the writes of any term but `term`, which is `None` unless this node leads and commits. Their
+    /// fate is unknown from `deadline` on.
     pub(crate) fn keep_only(&mut self, term: Option<Term>, deadline: Instant) {
         if self.has_other_than(term) {
             self.leading.iter_mut().for_each(R::on_orphaned);
@@ -230,7 +235,8 @@ impl<R: Run> Pending<R> {
         }
     }
 
-    /// Removes the writes before `end`, whose entries go to the state machine, and returns them in index order.
+    /// Removes the writes before `end`, whose entries go to the state machine, and returns them in index
+    /// order.
     #[inline]
     pub(crate) fn take_before(&mut self, end: Index) -> Runs<R> {
         let start = self.end;
@@ -257,8 +263,8 @@ impl<R: Run> Pending<R> {
         taken
     }
 
-    /// A different entry was applied at the index of `entry`. Ends the later writes of the same term, which can never
-    /// be committed.
+    /// A different entry was applied at the index of `entry`. Ends the later writes of the same term, which
+    /// can never be committed.
     pub(crate) fn superseded(&mut self, entry: LogId, sink: &mut R::Sink) {
         for run in self.orphans.iter_mut().map(|(run, _)| run).chain(&mut self.leading) {
             // The writes up to `entry` have already gone to the state machine.
@@ -319,12 +325,12 @@ impl<R: Run> Pending<R> {
     }
 }
 
-/// Resolves the `runs` that wait for `entries`, which have just been applied. `respond` must remove the commands at the given
-/// indexes from their run. Returns the awaited log ids that were superseded.
+/// Resolves the `runs` that wait for `entries`, which have just been applied. `respond` must remove the
+/// commands at the given indexes from their run. Returns the awaited log ids that were superseded.
 ///
-/// For example, a caller waits for entry 7 of term 2, and entry 7 of term 3 is applied. Entry 7 of term 2 can then
-/// never be committed. Nor can entries 8 and 9 of term 2, because any log that has them also has entry 7 of term 2 (Log
-/// Matching, Raft paper 5.3).
+/// For example, a caller waits for entry 7 of term 2, and entry 7 of term 3 is applied. Entry 7 of term 2 can
+/// then never be committed. Nor can entries 8 and 9 of term 2, because any log that has them also has entry 7
+/// of term 2 (Log Matching, Raft paper 5.3).
 #[inline(always)]
 pub(crate) fn resolve_applied<C: TypeConfig, R: Run>(
     entries: &Entries<C>,

@@ -1,8 +1,9 @@
 //! Decides how to repair a node's stores at its start, and rejects stores that contradict each other.
 //!
-//! The log and the state machine are not written atomically, so either may be ahead after a crash. Recovery repairs the
-//! states that a crash can produce. Any other mismatch means that data was lost, and a node that has lost data must not
-//! vote. The supplied driver calls the same functions as [`Recovery`], between its asynchronous reads.
+//! The log and the state machine are not written atomically, so either may be ahead after a crash. Recovery
+//! repairs the states that a crash can produce. Any other mismatch means that data was lost, and a node that
+//! has lost data must not vote. The supplied driver calls the same functions as [`Recovery`], between its
+//! asynchronous reads.
 
 use std::io;
 use std::ops::Range;
@@ -53,12 +54,14 @@ pub struct Recovery<C: TypeConfig> {
 impl<C: TypeConfig> Recovery<C> {
     /// Compares the stores of node `id`, and decides on their repair.
     ///
-    /// `read` returns a non-empty prefix of the given range of the log. The plan reads the whole log, and keeps no entries.
-    /// `random` must return 128 bits of the operating system's randomness, for the [store id and the seed](super#store-id-and-seed).
+    /// `read` returns a non-empty prefix of the given range of the log. The plan reads the whole log, and
+    /// keeps no entries. `random` must return 128 bits of the operating system's randomness, for the [store
+    /// id and the seed](super#store-id-and-seed).
     ///
     /// # Errors
     ///
-    /// `read` has failed, or no crash explains what the stores hold: they have lost data, or belong to another node or cluster.
+    /// `read` has failed, or no crash explains what the stores hold: they have lost data, or belong to
+    /// another node or cluster.
     pub fn plan(
         id: C::NodeId,
         stored: Stored<C>,
@@ -107,7 +110,8 @@ impl<C: TypeConfig> Recovery<C> {
         self.restores_snapshot
     }
 
-    /// What to write to the log storage and fsync. Do not report it with [`Persisted`](crate::engine::Input::Persisted).
+    /// What to write to the log storage and fsync. Do not report it with
+    /// [`Persisted`](crate::engine::Input::Persisted).
     pub fn write(&self) -> Option<&LogWrite<C>> {
         self.write.as_ref()
     }
@@ -158,8 +162,8 @@ pub(crate) fn index_to_compare<C: TypeConfig>(log: &LogState<C>, applied: &Appli
     Some(applied.last_applied.index).filter(|index| log.purged.index < *index && *index <= log.last.index)
 }
 
-/// The write after which the log continues from the restored state, and has a store id. Updates `log` accordingly. `in_log` is
-/// the entry at [`index_to_compare`].
+/// The write after which the log continues from the restored state, and has a store id. Updates `log`
+/// accordingly. `in_log` is the entry at [`index_to_compare`].
 pub(crate) fn log_repair<C: TypeConfig>(
     id: C::NodeId,
     log: &mut LogState<C>,
@@ -210,7 +214,8 @@ fn check_import<C: TypeConfig>(log: &LogState<C>, applied: LogId, snapshot: LogI
     if log.last == LogId::ZERO && applied != snapshot && !log.hard_state.cluster.is_none() {
         return Err(StartError::NotImported { applied });
     }
-    // The old system's next entry has the id of the imported membership, which the node would then never apply.
+    // The old system's next entry has the id of the imported membership, which the node would then never
+    // apply.
     let LogId { term, index } = log.purged;
     if 0 < index && !log.hard_state.cluster.is_none() && applied == LogId::new(term + 1, index + 1) {
         return Err(StartError::Incompatible(format!(
@@ -224,9 +229,9 @@ fn check_import<C: TypeConfig>(log: &LogState<C>, applied: LogId, snapshot: LogI
 
 /// Whether the log must be reset to start after the applied state.
 ///
-/// A crash between installing a snapshot and clearing the log leaves a log that ends before the snapshot, or that has a
-/// conflicting, uncommitted entry at its index. The snapshot then wins. Without a snapshot at exactly the applied entry,
-/// the mismatch means that the log has lost entries.
+/// A crash between installing a snapshot and clearing the log leaves a log that ends before the snapshot, or
+/// that has a conflicting, uncommitted entry at its index. The snapshot then wins. Without a snapshot at
+/// exactly the applied entry, the mismatch means that the log has lost entries.
 fn must_reset<C: TypeConfig>(
     log: &LogState<C>,
     applied: LogId,
@@ -289,7 +294,8 @@ pub(crate) fn start_engine<C: TypeConfig>(
 /// The error for a failed read of the log.
 pub(crate) fn unreadable(error: &io::Error) -> StartError {
     incompatible("the log", error).unwrap_or_else(|| match error.kind() {
-        // The data is corrupt, or the reader returned the wrong entries. A store without checksums also says so of a decoder's bug.
+        // The data is corrupt, or the reader returned the wrong entries. A store without checksums also says
+        // so of a decoder's bug.
         io::ErrorKind::InvalidData => StartError::Damaged(format!(
             "{error}. If other nodes fail at the same entry, keep all data and correct the codec. Otherwise do not start this \
              node on these stores again. {REPLACE}"
@@ -313,8 +319,8 @@ pub(crate) fn corruption(what: String) -> StartError {
     StartError::Damaged(format!("{what}. Do not start this node on these stores again. {REPLACE}"))
 }
 
-/// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating system error
-/// of the same kind does not count: it means that the file system lacks a call.
+/// Returns `Incompatible` if the error says that a newer or different program wrote the data. An operating
+/// system error of the same kind does not count: it means that the file system lacks a call.
 pub(crate) fn incompatible(what: &str, error: &io::Error) -> Option<StartError> {
     let is_about_data = error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none();
     is_about_data.then(|| StartError::Incompatible(format!("{what}: {error}")))

@@ -40,8 +40,9 @@ pub enum Outcome<C: TypeConfig> {
 
 /// The open requests of one engine. It issues their ids, and gives each caller exactly one [`Outcome`].
 ///
-/// `T` stands for a caller: a channel, a connection or a number. If the engine stops, drop this too; the outcomes of the open
-/// writes are then unknown. [The module](super#outcomes-of-writes-and-reads) shows when to call each method.
+/// `T` stands for a caller: a channel, a connection or a number. If the engine stops, drop this too; the
+/// outcomes of the open writes are then unknown. [The module](super#outcomes-of-writes-and-reads) shows when
+/// to call each method.
 pub struct Requests<C: TypeConfig, T> {
     last: RequestId,
     /// The writes that wait for a reply, each with the index that was applied when it began.
@@ -96,8 +97,8 @@ impl<C: TypeConfig, T> Requests<C, T> {
         self.last
     }
 
-    /// The caller that was [added](Self::add) for `request`, until the engine replies. It can hold the bytes for a
-    /// [`SnapshotEffect::Install`](crate::engine::SnapshotEffect::Install).
+    /// The caller that was [added](Self::add) for `request`, until the engine replies. It can hold the bytes
+    /// for a [`SnapshotEffect::Install`](crate::engine::SnapshotEffect::Install).
     pub fn caller(&self, request: RequestId) -> Option<&T> {
         self.others.get(&request)
     }
@@ -140,8 +141,9 @@ impl<C: TypeConfig, T> Requests<C, T> {
         self.results.outcomes.extend(run.callers.into_iter().map(|caller| (caller, outcome())));
     }
 
-    /// Takes the `responses` of the state machine, one for each command in `entries`. Call it together with the step of
-    /// [`Input::Applied`]. With sessions, pass the result of [`Sessions::outcomes`](crate::Sessions::outcomes).
+    /// Takes the `responses` of the state machine, one for each command in `entries`. Call it together with
+    /// the step of [`Input::Applied`]. With sessions, pass the result of
+    /// [`Sessions::outcomes`](crate::Sessions::outcomes).
     ///
     /// # Panics
     ///
@@ -185,7 +187,8 @@ impl<C: TypeConfig, T> Requests<C, T> {
             let behind = Outcome::NotReadable(ReadError::Behind { needed, applied });
             (caller, if needed <= applied { Outcome::Readable } else { behind })
         }));
-        // An entry can overtake the reply that names it, but follows all that was applied when its write began.
+        // An entry can overtake the reply that names it, but follows all that was applied when its write
+        // began.
         let settled = self.writes.first_key_value().map_or(applied, |(_, (_, began))| *began);
         self.results.responses.forget_upto(settled);
         std::mem::take(&mut self.results.outcomes)

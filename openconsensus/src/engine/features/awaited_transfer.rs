@@ -1,7 +1,8 @@
 //! Leadership transfers whose outcome a node awaits while it is not the leader.
 //!
-//! Only the next election shows whether a transfer has succeeded. Three kinds of node wait for that: the old leader after it has
-//! stepped down, a follower that has forwarded a request, and a follower that has received the leader's notice.
+//! Only the next election shows whether a transfer has succeeded. Three kinds of node wait for that: the old
+//! leader after it has stepped down, a follower that has forwarded a request, and a follower that has
+//! received the leader's notice.
 
 use std::time::Instant;
 
@@ -15,7 +16,8 @@ use crate::error::{LeaderHint, TransferError};
 use crate::message::TransferStatus;
 use crate::types::{Term, TypeConfig};
 
-/// A transfer whose outcome a node awaits while it is not the leader. The next leader's identity decides the outcome.
+/// A transfer whose outcome a node awaits while it is not the leader. The next leader's identity decides the
+/// outcome.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct AwaitedTransfer<C: TypeConfig> {
     /// The local client to reply to, if any.
@@ -77,7 +79,8 @@ impl<C: TypeConfig> Engine<C> {
         self.awaited_transfers.push(awaited);
     }
 
-    /// Awaits the outcome of `transfer`, which was in progress when this node stopped leading, for whatever reason.
+    /// Awaits the outcome of `transfer`, which was in progress when this node stopped leading, for whatever
+    /// reason.
     pub(in crate::engine) fn await_transfer(&mut self, transfer: &Transfer<C>) {
         let request = match transfer.origin {
             Origin::Request(Requester::Local(request)) => Some(request),
@@ -94,13 +97,15 @@ impl<C: TypeConfig> Engine<C> {
         self.awaited_transfers.iter().find(|awaited| awaited.announcer().is_some())?.target
     }
 
-    /// Whether leadership is moving, and this node will soon hear from the next leader. A removed node will not.
+    /// Whether leadership is moving, and this node will soon hear from the next leader. A removed node will
+    /// not.
     pub(in crate::engine) fn awaits_next_leader(&self) -> bool {
         self.expected_successor().is_some() && self.log().membership().is_member(self.id())
     }
 
-    /// Where to redirect a rejected write: to the target of the transfer in progress unless that is unreachable, the known leader, or
-    /// the expected successor. Never to this node, which has just rejected it.
+    /// Where to redirect a rejected write: to the target of the transfer in progress unless that is
+    /// unreachable, the known leader, or the expected successor. Never to this node, which has just rejected
+    /// it.
     pub(in crate::engine) fn next_leader_hint(&self) -> Option<LeaderHint<C>> {
         let is_reachable = |target: &C::NodeId| {
             self.as_leader()
@@ -203,8 +208,8 @@ impl<C: TypeConfig> Engine<C> {
                     let leader = self.leader_hint();
                     Reply::TransferFailed(TransferError::Failed { target, leader })
                 }
-                // The old leader was re-elected, and never reported that it had started the transfer. Send the request
-                // again.
+                // The old leader was re-elected, and never reported that it had started the transfer. Send
+                // the request again.
                 None if was_leader => {
                     awaited.sent = None;
                     self.awaited_transfers.push(awaited);

@@ -21,8 +21,9 @@ const PATIENCE_TIMEOUTS: u64 = 3;
 /// So few unapplied entries are no backlog: a peer that is merely slow has them after each write.
 pub(in crate::engine) const FEW_ENTRIES: u64 = 4;
 
-/// For how long a promotion or a transfer waits for a node to catch up, before it is rejected. The caller may have seen that node
-/// serve a read, while it has yet to apply the later writes and to report that. A forwarded request must not time out meanwhile.
+/// For how long a promotion or a transfer waits for a node to catch up, before it is rejected. The caller may
+/// have seen that node serve a read, while it has yet to apply the later writes and to report that. A
+/// forwarded request must not time out meanwhile.
 pub(crate) fn patience(config: &ValidConfig) -> Duration {
     crate::engine::millis(
         (PATIENCE_TIMEOUTS * config.election_timeout_ms_max()).min(config.tuning.read_timeout_ms / 2),
@@ -48,7 +49,8 @@ pub(in crate::engine) struct Baseline {
     pub(in crate::engine) applied: Index,
     /// See [`ApplyDelay::limit_for_peers`](super::policy::ApplyDelay::limit_for_peers).
     pub(in crate::engine) delay_max: Duration,
-    /// The peer may have just received many entries at once. Their delay is then still short, however long they will take.
+    /// The peer may have just received many entries at once. Their delay is then still short, however long
+    /// they will take.
     pub(in crate::engine) may_be_new: bool,
 }
 
@@ -73,11 +75,13 @@ impl CatchUp {
             return Some(Self::new(now, applied, leader.applied));
         }
         match current {
-            // Twice the limit, so that a peer near it does not lose its status between a wait and the promotion.
+            // Twice the limit, so that a peer near it does not lose its status between a wait and the
+            // promotion.
             None => (2 * leader.delay_max <= delay).then(|| Self::new(now, applied, leader.applied)),
             Some(it) if it.has_reached_end(applied) && delay < leader.delay_max => None,
             Some(it) => {
-                // It has applied what it had missed, so a short measurement shows whether the remaining delay is its usual one.
+                // It has applied what it had missed, so a short measurement shows whether the remaining delay
+                // is its usual one.
                 let is_settling = it.is_gaining && it.has_reached_end(applied);
                 let period =
                     if is_settling { config.stall_timeout().min(2 * delay) } else { config.stall_timeout() };
@@ -95,7 +99,8 @@ impl CatchUp {
         self.is_gaining
     }
 
-    /// A measurement ends with the first progress after its `period`, because a call of `apply` counts only when it returns.
+    /// A measurement ends with the first progress after its `period`, because a call of `apply` counts only
+    /// when it returns.
     #[must_use]
     pub(in crate::engine) fn measured(
         self,

@@ -1,20 +1,25 @@
 //! The clock with which a leader timestamps its entries.
 //!
-//! A jump of log time shortens every lease that was granted before it. So while a node runs, only its monotonic clock moves its *estimate*
-//! of log time. The leader corrects its followers' estimates, and a new leader continues from that of a voter.
+//! A jump of log time shortens every lease that was granted before it. So while a node runs, only its
+//! monotonic clock moves its *estimate* of log time. The leader corrects its followers' estimates, and a new
+//! leader continues from that of a voter.
 //!
-//! Downtime must count too, and only wall clocks can measure it. So each node stores the offset between its wall clock and its estimate, and
-//! computes the estimate from that after a restart. Its clock may have been set meanwhile, so a new leader without a corrected estimate counts
-//! only the downtime that its whole quorum confirms. Time that is lost in this way is never made up.
+//! Downtime must count too, and only wall clocks can measure it. So each node stores the offset between its
+//! wall clock and its estimate, and computes the estimate from that after a restart. Its clock may have been
+//! set meanwhile, so a new leader without a corrected estimate counts only the downtime that its whole quorum
+//! confirms. Time that is lost in this way is never made up.
 //!
-//! After a loss, an offset from before it is ahead, although its clock is right. For example, all nodes are down for 100 s, and nodes 1 and 2
-//! restart with one slow clock, so those 100 s are lost. Node 3 stays down, and its offset must not confirm them later. So a leader that
-//! loses time begins an *epoch*, which is named after its term, and estimates confirm each other only within an epoch.
+//! After a loss, an offset from before it is ahead, although its clock is right. For example, all nodes are
+//! down for 100 s, and nodes 1 and 2 restart with one slow clock, so those 100 s are lost. Node 3 stays down,
+//! and its offset must not confirm them later. So a leader that loses time begins an *epoch*, which is named
+//! after its term, and estimates confirm each other only within an epoch.
 //!
-//! - A node's epoch is that of its last entry. It drops its estimate if it gets entries from a leader of another or an unknown epoch.
-//! - A node keeps an estimate that is slightly ahead of the one that it is told, because that has aged on its way. Otherwise each election
-//!   would lose a little time.
-//! - Log time never waits for a slow clock. After a founder whose clock was a year ahead, nothing would expire for a year.
+//! - A node's epoch is that of its last entry. It drops its estimate if it gets entries from a leader of
+//!   another or an unknown epoch.
+//! - A node keeps an estimate that is slightly ahead of the one that it is told, because that has aged on its
+//!   way. Otherwise each election would lose a little time.
+//! - Log time never waits for a slow clock. After a founder whose clock was a year ahead, nothing would
+//!   expire for a year.
 
 use std::time::{Duration, Instant};
 
@@ -42,19 +47,22 @@ pub(in crate::engine) struct LogClock<C: TypeConfig> {
     now: Instant,
     /// `None` until the driver supplies it.
     wall: Option<Reading>,
-    /// The timestamp of the last entry and when it arrived, or the log time of this node's later leadership. It is never ahead of log time.
+    /// The timestamp of the last entry and when it arrived, or the log time of this node's later leadership.
+    /// It is never ahead of log time.
     log: Reading,
     estimate: Option<Reading>,
     epoch: Term,
     /// The latest term whose entries do not outdate `estimate`, or 0 while the log is empty.
     valid_in: Term,
-    /// The latest term in which this node has led or the leader has corrected `estimate`, or 0 if there is none since the start.
+    /// The latest term in which this node has led or the leader has corrected `estimate`, or 0 if there is
+    /// none since the start.
     corrected_in: Term,
     /// The term of the last entry when this node last responded to a heartbeat.
     asked_in: Term,
     /// [`HardState::clock_offset_ms`] and [`HardState::clock_epoch`].
     stored: (i64, Term),
-    /// The clocks of the voters in this node's campaign, or of the nodes that it bootstraps, and when they arrived.
+    /// The clocks of the voters in this node's campaign, or of the nodes that it bootstraps, and when they
+    /// arrived.
     peers: Vec<(C::NodeId, VoterClock, Instant)>,
 }
 
@@ -116,7 +124,8 @@ impl<C: TypeConfig> LogClock<C> {
         if is_first && 0 < self.valid_in && self.corrected_in == 0 {
             let last = self.time();
             let estimate = match self.stored.0 {
-                // A split-off group knows no offset, but the usual one is harmless if it leads to the time of the split.
+                // A split-off group knows no offset, but the usual one is harmless if it leads to the time of
+                // the split.
                 HardState::<C>::UNKNOWN_OFFSET_MS if wall.is_near(last) => wall,
                 offset_ms => LogTime::from_millis(wall.as_millis().saturating_sub_signed(offset_ms)),
             };
@@ -147,8 +156,8 @@ impl<C: TypeConfig> LogClock<C> {
         }
     }
 
-    /// Records that the leader of `term` has sent the last entry, whose timestamp is `time`. That may be earlier than those of the entries
-    /// that it has replaced. Returns whether the estimate has changed.
+    /// Records that the leader of `term` has sent the last entry, whose timestamp is `time`. That may be
+    /// earlier than those of the entries that it has replaced. Returns whether the estimate has changed.
     #[inline]
     pub(in crate::engine) fn follow(&mut self, term: Term, time: LogTime) -> bool {
         self.log = self.reading(time);
@@ -168,8 +177,8 @@ impl<C: TypeConfig> LogClock<C> {
         self.estimate().filter(|_| 0 < term && self.corrected_in == term)
     }
 
-    /// The estimate for the response to a heartbeat in `term`. `None` asks for a correction, which may be of no use before the log
-    /// has reached that term.
+    /// The estimate for the response to a heartbeat in `term`. `None` asks for a correction, which may be of
+    /// no use before the log has reached that term.
     pub(in crate::engine) fn for_leader(&mut self, term: Term, last_term: Term) -> Option<LogTime> {
         self.asked_in = last_term;
         self.time_in(term)
@@ -190,7 +199,8 @@ impl<C: TypeConfig> LogClock<C> {
         self.wall.is_some() && !estimate.is_some_and(is_right)
     }
 
-    /// Adopts the log time of the leader of `term`, unless a log that ends in `last_term` may belong to another epoch.
+    /// Adopts the log time of the leader of `term`, unless a log that ends in `last_term` may belong to
+    /// another epoch.
     pub(in crate::engine) fn correct(&mut self, term: Term, epoch: Term, time: LogTime, last_term: Term) {
         if last_term == term || self.estimate.is_some() && self.epoch == epoch {
             self.set_estimate(term, epoch, time);
@@ -218,7 +228,8 @@ impl<C: TypeConfig> LogClock<C> {
         self.peers.push((from, clock, self.now));
     }
 
-    /// Starts the log time of a new cluster at the median of its nodes' wall clocks, which they have sent as their estimates.
+    /// Starts the log time of a new cluster at the median of its nodes' wall clocks, which they have sent as
+    /// their estimates.
     pub(in crate::engine) fn bootstrap(&mut self, term: Term) {
         let (own, now) = (self.wall().unwrap_or_default(), self.now);
         let peers = self.peers.iter().filter_map(|(_, clock, at)| Some(clock.estimate? + (now - *at)));

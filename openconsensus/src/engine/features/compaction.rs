@@ -1,7 +1,8 @@
-//! Decides when to build a snapshot, and how much of the log to purge. [`Engine::purge_to`] checks that a purge is safe.
+//! Decides when to build a snapshot, and how much of the log to purge. [`Engine::purge_to`] checks that a
+//! purge is safe.
 
-mod hold;
 mod needed;
+mod retention;
 mod schedule;
 mod shared_disk;
 mod small_disk;
@@ -11,9 +12,9 @@ use std::time::Instant;
 use crate::engine::{Engine, fingerprint};
 use crate::types::{Index, TypeConfig};
 
-pub(crate) use hold::Held;
-use hold::Hold;
 use needed::Needed;
+pub(crate) use retention::Retained;
+use retention::Retention;
 use schedule::Threshold;
 use shared_disk::BuildTurn;
 
@@ -24,7 +25,7 @@ const PURGE_ENTRIES_MIN: Index = 1024;
 pub(in crate::engine) struct Compaction<C: TypeConfig> {
     /// Seeds the jitter of the snapshot thresholds.
     seed: u64,
-    hold: Hold,
+    retention: Retention,
     needed: Needed<C>,
     /// Until the log reaches this, writes cause no compaction.
     next_work: Threshold,
@@ -36,18 +37,18 @@ pub(in crate::engine) struct Compaction<C: TypeConfig> {
     flushes_often: bool,
 }
 
-// Only the built-in driver sets or reads `hold`, `released`, `build_turn`, `log_bytes_max` and `flushes_often`.
-// `needed` only delays a purge, and `next_work` follows from the log.
+// Only the built-in driver sets or reads `hold`, `released`, `build_turn`, `log_bytes_max` and
+// `flushes_often`. `needed` only delays a purge, and `next_work` follows from the log.
 fingerprint! { Compaction<C> {
     value: seed;
-    nothing: hold, needed, next_work, released, build_turn, log_bytes_max, flushes_often
+    nothing: retention, needed, next_work, released, build_turn, log_bytes_max, flushes_often
 } }
 
 impl<C: TypeConfig> Compaction<C> {
     pub(in crate::engine) fn new(seed: u64, now: Instant) -> Self {
         Self {
             seed,
-            hold: Hold::default(),
+            retention: Retention::default(),
             needed: Needed::new(now),
             next_work: Threshold::REACHED,
             released: 0,
@@ -64,16 +65,16 @@ impl<C: TypeConfig> Engine<C> {
     /// The limits of the retained log win over a transfer in progress. The peer then needs another snapshot.
     /// Returns whether entries remain that a later call may purge.
     fn purge(&mut self, now: Instant) -> bool {
-        self.compaction.hold.for_peers = Held::default();
+        self.compaction.retention.for_peers = Retained::default();
         let (of_live_peers, needed) = self.update_needed(now);
-        let (purged, wanted) = (self.log().purged().index, self.unretained());
+        let (purged, wanted) = (self.log().purged().index, self.unkept());
         if wanted <= purged || self.snapshots().installing.is_some() {
             return false;
         }
         // A leader has already given up the absent members whose entries exceed the spare space.
-        let limits = self.hold_limits();
+        let limits = self.retention_limits();
         let bytes_max = if self.as_leader().is_some() { limits.required } else { limits.spare };
-        let bound = self.hold_bound(now, wanted, bytes_max);
+        let bound = self.retention_bound(now, wanted, bytes_max);
         let upto = wanted.min(needed.max(bound)).min(self.log().applied().index);
         // Each purge costs a write, so do not purge for every entry that a lagging peer acknowledges.
         let is_worthwhile = upto == wanted || purged < bound || purged + PURGE_ENTRIES_MIN <= upto;
@@ -86,13 +87,13 @@ impl<C: TypeConfig> Engine<C> {
         }
         let (sizes, purged) = (self.log().sizes(), self.log().purged().index);
         let split = of_live_peers.min(wanted).max(purged);
-        self.compaction.hold.for_peers =
-            Held { required: sizes.between(split, wanted), spare: sizes.between(purged, split) };
+        self.compaction.retention.for_peers =
+            Retained { required: sizes.between(split, wanted), spare: sizes.between(purged, split) };
         purged < wanted
     }
 
     /// The last entry that `log_keep_entries`, `log_keep_bytes` and the host do not keep.
-    pub(in crate::engine) fn unretained(&self) -> Index {
+    pub(in crate::engine) fn unkept(&self) -> Index {
         let snapshot = self.snapshots().last.index;
         let by_entries =
             snapshot.saturating_sub(self.kept_entries()).max(self.compaction.released.min(snapshot));

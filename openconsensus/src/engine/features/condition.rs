@@ -15,7 +15,8 @@ use crate::types::{Index, Membership, TypeConfig};
 /// For how many maximum election timeouts a report explains why its sender does not respond.
 const REPORT_TIMEOUTS: u32 = 4;
 
-/// A log this short has little but the memberships of a new cluster, so a node joins it without waiting for a heartbeat.
+/// A log this short has little but the memberships of a new cluster, so a node joins it without waiting for a
+/// heartbeat.
 const NEW_LOG_ENTRIES: u64 = 8;
 
 /// A leader's knowledge of its peers at one time.
@@ -119,7 +120,8 @@ impl<C: TypeConfig> View<'_, C> {
         if let Some(wrong_store) = peer.liveness.wrong_store() {
             return wrong_store.cluster.map_or(Reach::DataLost, |_| Reach::WrongAddress);
         }
-        // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish that.
+        // A host gives up on a peer sooner, and its quiesced leader has no later tick at which to publish
+        // that.
         if peer.quiescence.is_absent() || peer.silent_since(now, self.leader.since) + timeout <= now {
             // A stall that has ended explains the silence only until the peer has responded again.
             let silent_since = peer.silent_since(now, self.leader.since);
@@ -128,7 +130,8 @@ impl<C: TypeConfig> View<'_, C> {
             let is_stalled = stalled_at.is_some_and(|at| now < at + timeout * REPORT_TIMEOUTS);
             if is_stalled { Reach::DiskStalled } else { Reach::Silent }
         } else if peer.liveness.is_unreachable && !peer.quiescence.is_quiesced() {
-            // Only a heartbeat response clears the error, and a quiesced peer sends none. Its host's heartbeats vouch for it instead.
+            // Only a heartbeat response clears the error, and a quiesced peer sends none. Its host's
+            // heartbeats vouch for it instead.
             Reach::Failing
         } else {
             peer.alive_at(now).map_or(Reach::Presumed, |_| Reach::Alive)
@@ -154,7 +157,8 @@ impl<C: TypeConfig> View<'_, C> {
     }
 
     fn applies(self, peer: &Progress) -> Applies {
-        // A new member may acknowledge the whole log before its first heartbeat. Its reports may be lost, so the wait ends with its first response.
+        // A new member may acknowledge the whole log before its first heartbeat. Its reports may be lost, so
+        // the wait ends with its first response.
         let awaits_report =
             peer.liveness.added_at.is_some() && peer.liveness.acked_round() == 0 && peer.report.is_none();
         match peer.catch_up {
@@ -173,7 +177,8 @@ impl<C: TypeConfig> View<'_, C> {
             .max(percent(self.lag_bytes(matched), tuning.log_keep_bytes))
     }
 
-    /// The size of the committed entries after `matched`. Purged ones count with the average size of the others.
+    /// The size of the committed entries after `matched`. Purged ones count with the average size of the
+    /// others.
     fn lag_bytes(self, matched: Index) -> u64 {
         let (sizes, purged) = (self.log.sizes(), self.log.purged().index);
         let average = sizes.all() / (self.log.last().index - purged).max(1);

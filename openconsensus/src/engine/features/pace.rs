@@ -28,8 +28,8 @@ struct Timed {
 }
 
 impl Pace {
-    /// Times one entry after another, at each tick. After one has taken the maximum election timeout, the peer
-    /// counts as slow until the next takes less.
+    /// Times one entry after another, at each tick. After one has taken the maximum election timeout, the
+    /// peer counts as slow until the next takes less.
     pub(in crate::engine) fn on_tick(
         &mut self,
         now: Instant,

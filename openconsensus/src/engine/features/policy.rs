@@ -53,7 +53,8 @@ pub(in crate::engine) struct Policy<C: TypeConfig> {
     /// On a witness: the voters that it has followed, the latest last.
     former_leaders: Vec<C::NodeId>,
     apply_delay: ApplyDelay,
-    /// Set while its state machine works off entries that it has missed: after a start, a new leader or a snapshot.
+    /// Set while its state machine works off entries that it has missed: after a start, a new leader or a
+    /// snapshot.
     catch_up: Option<CatchUp>,
     expects_backlog_until: Instant,
     /// When the call of `current_snapshot` in flight began, if it is for a peer.
@@ -75,8 +76,9 @@ fingerprint! { Policy<C> {
     value: is_disk_full, has_moved;
     part: apply_delay;
     parts: tenure, priorities, resignation, trial;
-    // Only the driver times stores, and has a host. Any health report may be lost, so it does not matter when the next one is due.
-    // Former leaders only choose among transfers that are all safe, and a catch-up only delays a fault or a probation.
+    // Only the driver times stores, and has a host. Any health report may be lost, so it does not matter when
+    // the next one is due. Former leaders only choose among transfers that are all safe, and a catch-up only
+    // delays a fault or a probation.
     nothing: is_commit_blocked, sent_report, former_leaders, speeds, opening_since, catch_up, expects_backlog_until,
         host_fault
 } }

@@ -5,14 +5,15 @@
 //! stops expecting heartbeats. The leader quiesces once each peer has accepted or is unresponsive. The driver
 //! then monitors the hosts in [`relies_on`](crate::engine::Engine::relies_on).
 //!
-//! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. With leases, a lease
-//! read wakes the node. So does any other request, and a change of its term or role. A node that wakes for a local
-//! reason also wakes its peers, so that their election timers run together. A woken follower
+//! Reads, and writes on the leader, leave the group quiesced as long as they complete on time. With leases, a
+//! lease read wakes the node. So does any other request, and a change of its term or role. A node that wakes
+//! for a local reason also wakes its peers, so that their election timers run together. A woken follower
 //! keeps telling its leader until that responds.
 //!
 //! [`Quiescence`] decides when to quiesce and wake, and which timers a node needs meanwhile. Beyond its own
-//! state it can change only the [presence](crate::engine::protocol::leader::presence) of peers, so safety does not depend on it.
-//! The quiesce messages also serve as heartbeats. That does bear on safety, so the [protocol](crate::engine::protocol) handles them.
+//! state it can change only the [presence](crate::engine::protocol::leader::presence) of peers, so safety
+//! does not depend on it. The quiesce messages also serve as heartbeats. That does bear on safety, so the
+//! [protocol](crate::engine::protocol) handles them.
 
 mod duty;
 mod follower;

@@ -1,4 +1,5 @@
-//! The leader's gate for schema versions: it holds local and forwarded requests until the driver has asked the nodes concerned.
+//! The leader's gate for schema versions: it holds local and forwarded requests until the driver has asked
+//! the nodes concerned.
 //!
 //! A command of a new version would stop a member that cannot apply it. The decision and its append happen in
 //! one step. So if a command of a new version races with the join of an old node, the check of the second
@@ -76,7 +77,8 @@ impl<C: TypeConfig> SchemaGate<C> {
         held.writes.push_back(HeldWrite { is_covered: false, ..write });
     }
 
-    /// The version to name if the leader rejects `commands`. `None` if that would blame a caller for the command of another.
+    /// The version to name if the leader rejects `commands`. `None` if that would blame a caller for the
+    /// command of another.
     pub(in crate::engine) fn version_to_report(&self, commands: &Commands<C>) -> Option<u32> {
         let version = commands.version();
         let is_shared = || commands.iter().all(|command| C::command_version(command) == version);
@@ -145,8 +147,8 @@ impl<C: TypeConfig> Engine<C> {
         });
     }
 
-    /// The id of a new check, if held writes need one. The driver asks the current members for their schemas, and passes the id to
-    /// [`on_members_checked`](Self::on_members_checked).
+    /// The id of a new check, if held writes need one. The driver asks the current members for their schemas,
+    /// and passes the id to [`on_members_checked`](Self::on_members_checked).
     pub(crate) fn take_member_check(&mut self) -> Option<u64> {
         self.schemas.held.as_ref().filter(|held| held.check.is_none())?;
         let check = self.next_id();
@@ -157,7 +159,8 @@ impl<C: TypeConfig> Engine<C> {
         Some(check)
     }
 
-    /// Decides the writes that `check` covers. If the membership has changed since it began, they need another check.
+    /// Decides the writes that `check` covers. If the membership has changed since it began, they need
+    /// another check.
     pub(crate) fn on_members_checked(&mut self, now: Instant, check: u64, verdict: &dyn Fn(u32) -> Verdict) {
         let in_flight = self.schemas.held.as_ref().and_then(|held| held.check);
         if let Some((_, membership)) = in_flight.filter(|(id, _)| *id == check) {
@@ -206,8 +209,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The leadership has ended. Another leader may truncate what this one has appended, so the version is reset until
-    /// the driver next reports the applied one.
+    /// The leadership has ended. Another leader may truncate what this one has appended, so the version is
+    /// reset until the driver next reports the applied one.
     pub(in crate::engine) fn reset_schema_gate(&mut self) {
         self.schemas.version = 1;
         for write in self.schemas.held.take().into_iter().flat_map(|held| held.writes) {

@@ -46,8 +46,8 @@ impl StallTimeout {
         writes.busy_since().is_some_and(|since| since + self.current(config) <= now)
     }
 
-    /// Adjusts the timeout to the oldest write, which is about to complete. An election lasts until an entry of the
-    /// node's `term` is committed.
+    /// Adjusts the timeout to the oldest write, which is about to complete. An election lasts until an entry
+    /// of the node's `term` is committed.
     #[inline]
     pub(in crate::engine) fn time_write<C: TypeConfig>(
         &mut self,
@@ -70,8 +70,8 @@ impl StallTimeout {
         self.raised_until = self.raised.map(|_| now + config.stall_timeout() * RAISE_VALID_TIMEOUTS);
     }
 
-    /// Call it while another voter has the entries of a write in flight. An idle node cannot notice that the disks have recovered,
-    /// but a voter that took less than the configured stall timeout shows it.
+    /// Call it while another voter has the entries of a write in flight. An idle node cannot notice that the
+    /// disks have recovered, but a voter that took less than the configured stall timeout shows it.
     pub(in crate::engine) fn on_outpaced<C: TypeConfig>(
         &mut self,
         now: Instant,

@@ -7,10 +7,12 @@ use crate::types::TypeConfig;
 const RETURN_ADDRESSES_MAX: usize = 256;
 
 impl<C: TypeConfig> Engine<C> {
-    /// Where to send a message or snapshot for `id`: the address of a member, of a node that is about to join, or of one that was removed.
+    /// Where to send a message or snapshot for `id`: the address of a member, of a node that is about to
+    /// join, or of one that was removed.
     ///
-    /// The address of any other recipient is its [return address](Self::set_return_address). If the driver sets none, this returns `None`,
-    /// and the driver must respond on the connection on which that node has called.
+    /// The address of any other recipient is its [return address](Self::set_return_address). If the driver
+    /// sets none, this returns `None`, and the driver must respond on the connection on which that node has
+    /// called.
     #[inline(always)]
     pub fn address(&self, id: C::NodeId) -> Option<&C::Node> {
         match self.log.membership().node(id) {
@@ -19,13 +21,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Records the address at which `peer` says that it listens. Send your own with each message and snapshot, and call this on receipt.
+    /// Records the address at which `peer` says that it listens. Send your own with each message and
+    /// snapshot, and call this on receipt.
     ///
-    /// A log cannot tell every address that a node needs. A new node has no membership, and a voter that was down may know neither
-    /// its new leader nor that a leader has moved. Both must respond before they get the entries that would tell them.
+    /// A log cannot tell every address that a node needs. A new node has no membership, and a voter that was
+    /// down may know neither its new leader nor that a leader has moved. Both must respond before they get
+    /// the entries that would tell them.
     ///
-    /// A member uses a return address only for its leader, and for nodes that its membership does not list. So a stranger with the id of
-    /// a member diverts no call of a leader or candidate. The engine keeps the addresses of the latest 256 senders, in memory.
+    /// A member uses a return address only for its leader, and for nodes that its membership does not list.
+    /// So a stranger with the id of a member diverts no call of a leader or candidate. The engine keeps the
+    /// addresses of the latest 256 senders, in memory.
     pub fn set_return_address(&mut self, peer: C::NodeId, node: C::Node) {
         let known = self.return_addresses.iter().rposition(|(id, _)| *id == peer);
         if let Some(replaced) = known.or((RETURN_ADDRESSES_MAX <= self.return_addresses.len()).then_some(0)) {

@@ -23,9 +23,10 @@ pub(super) struct WaitingBootstrap<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Sets how long after `now` a sole voter campaigns, and an empty node bootstraps a cluster. A leader that
-    /// lists this node must get through in that time. [`new`](Self::new) sets the [`start_wait`](crate::Config::start_wait) for a
-    /// network that reconnects within a second. Call this before the first step.
+    /// Sets how long after `now` a sole voter campaigns, and an empty node bootstraps a cluster. A leader
+    /// that lists this node must get through in that time. [`new`](Self::new) sets the
+    /// [`start_wait`](crate::Config::start_wait) for a network that reconnects within a second. Call this
+    /// before the first step.
     pub fn set_start_wait(&mut self, now: Instant, wait: Duration) {
         let may_found = self.awaits_sole_election() || self.log.membership().is_empty();
         self.timers.set_or_stop(Timer::Start, (may_found && !wait.is_zero()).then_some(now + wait));
@@ -47,7 +48,8 @@ impl<C: TypeConfig> Engine<C> {
         matches!(self.role, Role::Follower(None)) && self.is_sole_voter()
     }
 
-    /// A sole voter has no vote to split, so it needs no random timeout. It waits only for the start wait and a lease promise.
+    /// A sole voter has no vote to split, so it needs no random timeout. It waits only for the start wait and
+    /// a lease promise.
     fn schedule_sole_election(&mut self, now: Instant) {
         if self.awaits_sole_election() {
             let promised = self.promise.as_ref().map_or(now, |promise| promise.until());
@@ -86,7 +88,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Notes a call that the network has rejected. A host is also called for the groups of others, so its nodes do not count these.
+    /// Notes a call that the network has rejected. A host is also called for the groups of others, so its
+    /// nodes do not count these.
     pub(super) fn on_call_rejected(&mut self, now: Instant) {
         if !self.is_on_host {
             self.rejected_call_at = Some(now);
@@ -106,7 +109,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// A former leader campaigns late. Until then it contacts the voters, so that their start wait need not
     /// outlast its silence. The request belongs to no campaign, so the responses are ignored.
-    pub(super) fn call_voters(&mut self, now: Instant) {
+    pub(super) fn contact_voters(&mut self, now: Instant) {
         let next = now + millis(self.config.election_timeout_ms_max());
         if matches!(self.role, Role::Follower(None)) {
             self.send_vote_requests(VoteKind::Pre, 0);
@@ -121,8 +124,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Prolongs the wait of a sole voter while a candidate's log, which ends with `last`, shows that the cluster has gone on without
-    /// it. A leader that has just removed itself may have a longer log too, but is known, and has no entry of a later term.
+    /// Prolongs the wait of a sole voter while a candidate's log, which ends with `last`, shows that the
+    /// cluster has gone on without it. A leader that has just removed itself may have a longer log too, but
+    /// is known, and has no entry of a later term.
     pub(super) fn yield_to_candidate(&mut self, now: Instant, candidate: C::NodeId, last: LogId) {
         let Some(until) = self.sole_election_at() else { return };
         let (own, membership) = (self.log.last(), self.log.membership());

@@ -7,7 +7,8 @@ use crate::monitoring::leadership::LeadershipEvent;
 use crate::types::{Index, LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
-    /// While `defers`, committed entries stay in the log, as if the state machine were busy. The driver must end that in time.
+    /// While `defers`, committed entries stay in the log, as if the state machine were busy. The driver must
+    /// end that in time.
     #[inline]
     pub(crate) fn defer_applies(&mut self, defers: bool) {
         if std::mem::replace(&mut self.defers_applies, defers) && self.may_dispatch() {
@@ -15,8 +16,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the committed entries that are not applied are so few that a larger batch would be cheaper: fewer than `entries` and
-    /// `bytes`, and no membership.
+    /// Whether the committed entries that are not applied are so few that a larger batch would be cheaper:
+    /// fewer than `entries` and `bytes`, and no membership.
     #[inline]
     pub(crate) fn has_small_backlog(&self, entries: u64, bytes: u64) -> bool {
         let (applied, committed) = (self.log.applied().index, self.log.committed());
@@ -36,9 +37,9 @@ impl<C: TypeConfig> Engine<C> {
         !self.defers_applies && !self.has_dispatched_all()
     }
 
-    /// Whether the state machine must wait for an installation, or for the term to become durable. If an entry's effect
-    /// survived a crash without the term that committed it, this node could follow an earlier leader that lacks the
-    /// entry (Raft paper, figure 8).
+    /// Whether the state machine must wait for an installation, or for the term to become durable. If an
+    /// entry's effect survived a crash without the term that committed it, this node could follow an earlier
+    /// leader that lacks the entry (Raft paper, figure 8).
     #[inline]
     pub(super) fn withholds_entries(&self) -> bool {
         self.snapshots.installing.is_some() || !self.writes.is_done(self.writes.of_hard_state())
@@ -53,8 +54,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called once per
-    /// collection of effects.
+    /// The next committed and locally durable entries to apply, up to the limits on unapplied entries. Called
+    /// once per collection of effects.
     pub(super) fn apply(&mut self) -> Option<Apply<C>> {
         if self.withholds_entries() {
             return None;
@@ -91,7 +92,8 @@ impl<C: TypeConfig> Engine<C> {
         self.policy.observe_apply(now, &self.config, &self.log, self.withholds_entries());
     }
 
-    /// Records whether a call of `current_snapshot` for a peer occupies the state machine. Call it at each change.
+    /// Records whether a call of `current_snapshot` for a peer occupies the state machine. Call it at each
+    /// change.
     pub(crate) fn on_snapshot_opening(&mut self, now: Instant, is_opening: bool) {
         self.policy.note_opening(now, is_opening);
         self.observe_apply(now);

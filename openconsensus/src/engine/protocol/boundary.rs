@@ -164,7 +164,8 @@ impl<C: TypeConfig> Engine<C> {
         leader.probe_overdue_appends(&mut cx);
     }
 
-    /// Causes a call of the store that could stall with `fault`, which an idle node would not make. Only a leader can cause an `apply`.
+    /// Causes a call of the store that could stall with `fault`, which an idle node would not make. Only a
+    /// leader can cause an `apply`.
     pub(crate) fn probe_store(&mut self, now: Instant, fault: HealthFault) {
         self.clock.tick(now);
         if fault == HealthFault::DiskStalled {
@@ -182,7 +183,8 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty = Dirty::All;
     }
 
-    /// Prepares for work that the driver starts outside of a step: advances the clock, and marks the effects as due.
+    /// Prepares for work that the driver starts outside of a step: advances the clock, and marks the effects
+    /// as due.
     pub(in crate::engine) fn resume(&mut self, now: Instant) {
         self.step(now, Input::Wake);
     }

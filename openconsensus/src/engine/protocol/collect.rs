@@ -59,7 +59,8 @@ impl Dirty {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Returns the work for all steps since the last call. The engine decides here what to commit, send, apply and purge.
+    /// Returns the work for all steps since the last call. The engine decides here what to commit, send,
+    /// apply and purge.
     ///
     /// [`collect_effects`](Self::collect_effects) does the same without allocating.
     pub fn take_effects(&mut self, now: Instant) -> Effects<C> {
@@ -70,8 +71,9 @@ impl<C: TypeConfig> Engine<C> {
         effects
     }
 
-    /// Like [`take_effects`](Self::take_effects), but appends to the lists of `effects`, and sets its other fields. The engine keeps
-    /// no buffer, so one `Effects` can serve all engines of a thread. It derives nothing unless [`has_effects`](Self::has_effects).
+    /// Like [`take_effects`](Self::take_effects), but appends to the lists of `effects`, and sets its other
+    /// fields. The engine keeps no buffer, so one `Effects` can serve all engines of a thread. It derives
+    /// nothing unless [`has_effects`](Self::has_effects).
     ///
     /// # Panics
     ///
@@ -104,8 +106,8 @@ impl<C: TypeConfig> Engine<C> {
         effects.state_changed = std::mem::take(&mut self.effects.state_changed);
     }
 
-    /// Borrows the empty lists of `effects` until the next [`collect_effects`](Self::collect_effects), so that the steps in between
-    /// allocate nothing for messages and replies.
+    /// Borrows the empty lists of `effects` until the next [`collect_effects`](Self::collect_effects), so
+    /// that the steps in between allocate nothing for messages and replies.
     #[inline]
     pub fn lend_buffers(&mut self, effects: &mut Effects<C>) {
         lend(&mut effects.messages, &mut self.effects.messages);
@@ -117,8 +119,8 @@ impl<C: TypeConfig> Engine<C> {
         self.dirty != Dirty::Nothing
     }
 
-    /// Marks the state as dirty after a write has become durable, if the node may now commit, apply or evict entries.
-    /// Often the write only releases an acknowledgement.
+    /// Marks the state as dirty after a write has become durable, if the node may now commit, apply or evict
+    /// entries. Often the write only releases an acknowledgement.
     pub(super) fn mark_persisted(&mut self) {
         if !self.is_steady
             || self.may_dispatch()
@@ -215,7 +217,8 @@ fn move_items<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     }
 }
 
-/// `to` must own no memory. Forgetting it saves the call that a swap, or the drop in an assignment, would cost.
+/// `to` must own no memory. Forgetting it saves the call that a swap, or the drop in an assignment, would
+/// cost.
 #[inline]
 fn move_buffer<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     debug_assert_eq!(to.capacity(), 0);

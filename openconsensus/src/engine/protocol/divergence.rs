@@ -1,13 +1,14 @@
 //! What a node does once a replica comparison has shown that its state differs.
 //!
-//! It still votes and acknowledges entries, so Raft's safety argument is unchanged. No snapshot replaces its state, which may be the only
-//! good one.
+//! It still votes and acknowledges entries, so Raft's safety argument is unchanged. No snapshot replaces its
+//! state, which may be the only good one.
 //!
 //! A node has *diverged* if it differs from the majority. Its state reaches no client and no peer, and the
 //! [policy](crate::engine::features::policy) moves leadership away from it.
 //!
-//! Without a majority the states are *disputed*. The digest itself may be at fault, so each of them serves while its node leads. All but
-//! the leader of that comparison also count as diverged, so they lead only if it cannot.
+//! Without a majority the states are *disputed*. The digest itself may be at fault, so each of them serves
+//! while its node leads. All but the leader of that comparison also count as diverged, so they lead only if
+//! it cannot.
 
 use std::time::Instant;
 
@@ -33,7 +34,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.disputed_at.is_some() { self.as_leader().is_none() } else { self.has_diverged() }
     }
 
-    /// If this node leads with a disputed state: how many peers respond and have no verdict, so that they serve too.
+    /// If this node leads with a disputed state: how many peers respond and have no verdict, so that they
+    /// serve too.
     #[inline]
     pub(crate) fn peers_outside_dispute(&self, now: Instant) -> usize {
         let Some(view) = self.disputed_at.and_then(|_| self.view(now)) else { return 0 };
@@ -50,7 +52,8 @@ impl<C: TypeConfig> Engine<C> {
         self.has_verdict() && self.is_saving_vote()
     }
 
-    /// Records that no state has a majority at `index`. That tells nothing new about a node that has diverged.
+    /// Records that no state has a majority at `index`. That tells nothing new about a node that has
+    /// diverged.
     pub(crate) fn dispute_state(&mut self, now: Instant, index: Index) {
         if !self.has_diverged() {
             self.set_verdict(now, self.as_leader().is_none().then_some(index), Some(index));

@@ -1,4 +1,5 @@
-//! Carries the driver's own messages, which change no Raft state, under the engine's addressing and identity checks.
+//! Carries the driver's own messages, which change no Raft state, under the engine's addressing and identity
+//! checks.
 
 use crate::engine::{Dirty, Engine};
 use crate::message::{Body, Message};

@@ -11,8 +11,8 @@ use crate::error::ForgetLeaderError;
 use crate::message::{Body, VoteKind, VoterClock};
 use crate::types::{LogId, Membership, Term, TypeConfig};
 
-/// One round of pre-votes or votes. Responses are kept as sets of voters, so a duplicate counts once. Responses with
-/// the id of neither this campaign nor a suspended one are ignored.
+/// One round of pre-votes or votes. Responses are kept as sets of voters, so a duplicate counts once.
+/// Responses with the id of neither this campaign nor a suspended one are ignored.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Campaign<C: TypeConfig> {
     id: u64,
@@ -78,7 +78,8 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Election, now + (timeout + self.election_handicap()));
     }
 
-    /// A node that has not heard from a leader for an election timeout campaigns (Raft paper, 5.2). The other branches only withhold that.
+    /// A node that has not heard from a leader for an election timeout campaigns (Raft paper, 5.2). The other
+    /// branches only withhold that.
     pub(super) fn on_election_timeout(&mut self, now: Instant) {
         if self.is_resting() {
             self.wake(now, true);
@@ -91,14 +92,16 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether this node is electable, and neither the operator's pause, a lease promise nor the start wait holds it back.
+    /// Whether this node is electable, and neither the operator's pause, a lease promise nor the start wait
+    /// holds it back.
     fn may_campaign_at_timeout(&self, now: Instant) -> bool {
         let is_paused = self.elections_paused && self.pause_yields_at.is_none_or(|at| now < at);
         let is_held = is_paused || self.sole_election_at().is_some();
         !is_held && !self.is_bound_against(self.id, now) && self.is_electable(now)
     }
 
-    /// Whether an election still waits for this node's disk. The write in flight of a sole voter that has not voted belongs to none.
+    /// Whether an election still waits for this node's disk. The write in flight of a sole voter that has not
+    /// voted belongs to none.
     fn would_spoil_election(&self) -> bool {
         let starts_alone = self.voted_for.is_none() && self.log.membership().is_quorum(|id| id == self.id);
         self.is_saving_vote() && !starts_alone
@@ -112,7 +115,8 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Forgets the leader and abandons a campaign, without starting an election.
     ///
-    /// A node that goes on waiting also wakes its peers, since the leader may have quiesced while this node was unreachable.
+    /// A node that goes on waiting also wakes its peers, since the leader may have quiesced while this node
+    /// was unreachable.
     fn skip_election(&mut self, now: Instant) {
         let awaits_votes = self.awaits_votes_despite_pause(now);
         if awaits_votes || matches!(self.role, Role::Follower(_)) {
@@ -125,15 +129,15 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A pause prevents new campaigns, but does not end that of a transfer. On slow disks the votes arrive after the timeout in
-    /// every attempt, and a witness may have no other successor.
+    /// A pause prevents new campaigns, but does not end that of a transfer. On slow disks the votes arrive
+    /// after the timeout in every attempt, and a witness may have no other successor.
     fn awaits_votes_despite_pause(&self, now: Instant) -> bool {
         let is_successor = matches!(&self.role, Role::Candidate(campaign) if campaign.predecessor.is_some());
         is_successor && self.elections_paused && self.is_electable(now)
     }
 
-    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues at least until its timeout, since it
-    /// has already raised the term.
+    /// Pausing abandons a pre-vote, which has cost nothing. A real campaign continues at least until its
+    /// timeout, since it has already raised the term.
     pub(super) fn on_pause_elections(&mut self, now: Instant, paused: bool) {
         self.elections_paused = paused;
         self.pause_yields_at.take_if(|_| !paused);
@@ -214,12 +218,12 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether this node may campaign: it is a voter that has no removal notice, is not installing a snapshot, and
-    /// whose disk is not stalled. The result is always derived from the current state.
+    /// Whether this node may campaign: it is a voter that has no removal notice, is not installing a
+    /// snapshot, and whose disk is not stalled. The result is always derived from the current state.
     ///
-    /// A node that the effective membership removes may still be needed to commit that membership (thesis 4.2.2). For
-    /// example, if one of two voters is removed, it may be the only one that has the entry. So a voter of the committed
-    /// membership may campaign too, although its own vote does not count.
+    /// A node that the effective membership removes may still be needed to commit that membership (thesis
+    /// 4.2.2). For example, if one of two voters is removed, it may be the only one that has the entry. So a
+    /// voter of the committed membership may campaign too, although its own vote does not count.
     pub(in crate::engine) fn is_electable(&self, now: Instant) -> bool {
         let votes_in = |membership: &Membership<C>| {
             membership.is_voter(self.id) && membership.names(self.id, self.store)
@@ -230,8 +234,8 @@ impl<C: TypeConfig> Engine<C> {
         is_voter && !self.removal.is_notified() && is_healthy && self.conflict.is_none()
     }
 
-    /// Starts with a pre-vote if those are enabled, even on a candidate that has already raised its term. A partitioned
-    /// node therefore stops raising its term (thesis 9.6).
+    /// Starts with a pre-vote if those are enabled, even on a candidate that has already raised its term. A
+    /// partitioned node therefore stops raising its term (thesis 9.6).
     fn campaign(&mut self, now: Instant) {
         let has_logged_delay =
             matches!(&self.role, Role::PreCandidate(it) | Role::Candidate(it) if it.has_logged_delay);
@@ -275,15 +279,16 @@ impl<C: TypeConfig> Engine<C> {
         self.request_votes();
     }
 
-    /// Starts the first term of a split-off group. Every member starts with a vote for the designated first leader,
-    /// which it has yet to persist.
+    /// Starts the first term of a split-off group. Every member starts with a vote for the designated first
+    /// leader, which it has yet to persist.
     pub(super) fn start_first_term(&mut self, now: Instant) {
         self.store_promise(now);
         self.writes.stage_hard_state();
         if self.voted_for == Some(self.id) {
             self.counters.elections_started += 1;
             let others = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
-            // It leads only once its own vote is durable. Otherwise it could crash and lead this term a second time.
+            // It leads only once its own vote is durable. Otherwise it could crash and lead this term a
+            // second time.
             let campaign = Campaign::new(self.next_id(), VoteKind::Normal, now);
             self.role = Role::Candidate(Box::new(Campaign { granted: others, ..campaign }));
         }
@@ -299,8 +304,8 @@ impl<C: TypeConfig> Engine<C> {
         let voters: Vec<_> = self.log.membership().all_voters().filter(|voter| *voter != self.id).collect();
         for voter in voters {
             let body = Body::VoteRequest { kind, campaign: id, last };
-            // The request waits until the candidate's own vote is durable. Otherwise it could crash and vote twice in
-            // this term.
+            // The request waits until the candidate's own vote is durable. Otherwise it could crash and vote
+            // twice in this term.
             self.send_after(self.writes.of_hard_state(), voter, body);
         }
     }
@@ -351,11 +356,12 @@ impl<C: TypeConfig> Engine<C> {
         if self.term < term {
             self.become_follower(now, term);
         }
-        // Election restriction (Raft paper, 5.4.1): the candidate's log must be at least as up to date as this one. Log
-        // ids compare by term, then index.
+        // Election restriction (Raft paper, 5.4.1): the candidate's log must be at least as up to date as
+        // this one. Log ids compare by term, then index.
         let is_up_to_date = self.log.last() <= last;
         if self.elections_paused && self.log.membership().is_voter(from) {
-            // A voter wants a leader. If none appears, this node may be the only one with the log or the links to win.
+            // A voter wants a leader. If none appears, this node may be the only one with the log or the
+            // links to win.
             self.pause_yields_at = self.pause_yields_at.or(Some(now + self.head_start()));
         }
         match kind {
@@ -385,9 +391,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Leader stickiness (thesis 4.2.3): a follower that has recently heard from its leader does not help to depose it,
-    /// and neither does a leader in contact with a quorum. A request from that leader itself is exempt, because it
-    /// shows that the leader has stepped down.
+    /// Leader stickiness (thesis 4.2.3): a follower that has recently heard from its leader does not help to
+    /// depose it, and neither does a leader in contact with a quorum. A request from that leader itself is
+    /// exempt, because it shows that the leader has stepped down.
     fn has_leader_other_than(&self, from: C::NodeId, now: Instant) -> bool {
         match &self.role {
             Role::Follower(contact) => contact.is_some_and(|contact| {
@@ -470,9 +476,10 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A quorum elects. The first leader after an [import in place](crate::engine::import) also needs every other voter: one that
-    /// does not accept the imported membership may belong to a cluster that has taken writes since. Only an import begins a log
-    /// with a membership of several voters, and any leader appends an entry after it.
+    /// A quorum elects. The first leader after an [import in place](crate::engine::import) also needs every
+    /// other voter: one that does not accept the imported membership may belong to a cluster that has taken
+    /// writes since. Only an import begins a log with a membership of several voters, and any leader appends
+    /// an entry after it.
     fn has_won(&self, campaign: &Campaign<C>) -> bool {
         let (at, has_granted) = (self.log.membership_at(), |voter| campaign.granted.contains(&voter));
         let is_after_import = 1 < at.log_id.index
@@ -484,9 +491,10 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Retries early if the campaign cannot be won, instead of waiting for the full election timeout.
     ///
-    /// Typically two candidates have split the vote and the third voter is down, so a voter that did not respond to the
-    /// pre-vote counts as a rejection. Each candidate draws a new, shorter timeout (Raft paper, 5.2). The retry starts
-    /// with a pre-vote, so it is harmless if a leader has been elected meanwhile.
+    /// Typically two candidates have split the vote and the third voter is down, so a voter that did not
+    /// respond to the pre-vote counts as a rejection. Each candidate draws a new, shorter timeout (Raft
+    /// paper, 5.2). The retry starts with a pre-vote, so it is harmless if a leader has been elected
+    /// meanwhile.
     fn retry_if_unwinnable(&mut self, now: Instant) {
         let membership = self.log.membership();
         let Role::Candidate(campaign) = &mut self.role else { return };
@@ -520,7 +528,8 @@ impl<C: TypeConfig> Engine<C> {
         self.end_role();
         if self.term < term {
             self.store_promise(now);
-            // The vote is cleared only when the term changes. A node must never forget its vote within a term.
+            // The vote is cleared only when the term changes. A node must never forget its vote within a
+            // term.
             self.term = term;
             self.voted_for = None;
             self.writes.stage_hard_state();

@@ -1,4 +1,5 @@
-//! Stalls and failures of the log storage. After a failure the engine steps down, fails all requests, and stops sending.
+//! Stalls and failures of the log storage. After a failure the engine steps down, fails all requests, and
+//! stops sending.
 
 use std::time::Instant;
 
@@ -8,8 +9,8 @@ use crate::message::{Body, Message};
 use crate::types::TypeConfig;
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader would keep
-    /// its clients waiting, and a candidate could not win.
+    /// Whether the oldest log write in flight has exceeded `write_stall_timeout_ms`. In that state a leader
+    /// would keep its clients waiting, and a candidate could not win.
     pub(crate) fn is_disk_stalled(&self, now: Instant) -> bool {
         self.stall_timeout.is_exceeded(now, &self.config, &self.writes)
     }
@@ -21,7 +22,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Steps down, fails all pending requests, and asks a successor to campaign. That is the engine's last message.
+    /// Steps down, fails all pending requests, and asks a successor to campaign. That is the engine's last
+    /// message.
     pub(super) fn on_storage_failed(&mut self, now: Instant) {
         let term = self.term;
         let successor = self.view(now).filter(|view| !view.leader.has_sent_timeout_now());
@@ -51,7 +53,7 @@ impl<C: TypeConfig> Engine<C> {
     fn fail_storage_requests(&mut self) {
         self.abort_join();
         self.fail_waiting_bootstraps();
-        for held in std::mem::take(&mut self.held_replies) {
+        for held in std::mem::take(&mut self.deferred_replies) {
             self.reply(held.request, held.failure);
         }
         for request in self.snapshots.building.take().into_iter().flat_map(|building| building.requests) {

@@ -52,7 +52,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Stops this node, also for later starts: the other cluster may be down then, and have writes that this one lacks.
+    /// Stops this node, also for later starts: the other cluster may be down then, and have writes that this
+    /// one lacks.
     fn fence(&mut self, now: Instant, by: ClusterId) {
         self.superseded_by = by;
         self.stop_when_saved(now, Fatal::Fenced(by));

@@ -12,7 +12,8 @@ use crate::entries::Entries;
 use crate::message::{Body, WriteRejection, WriteResult};
 use crate::types::{Commands, Index, LogId, Term, TypeConfig};
 
-/// Without a sign of loss, a session write waits `bytes in flight / BYTES_PER_TIMEOUT` further election timeouts for its response.
+/// Without a sign of loss, a session write waits `bytes in flight / BYTES_PER_TIMEOUT` further election
+/// timeouts for its response.
 const BYTES_PER_TIMEOUT: u64 = 16 << 10;
 
 /// A request that was forwarded to the leader of `term`, and awaits its response.
@@ -23,7 +24,8 @@ pub(super) struct Forwarded<C: TypeConfig> {
     number: u64,
     term: Term,
     sent_at: Instant,
-    /// The size of a write that the leader responds to on arrival. `None` for a request that it may have to ask other nodes about.
+    /// The size of a write that the leader responds to on arrival. `None` for a request that it may have to
+    /// ask other nodes about.
     bytes: Option<u64>,
     /// When the request or its response is considered lost.
     deadline: Instant,
@@ -39,23 +41,24 @@ pub(super) struct Forwarded<C: TypeConfig> {
 fingerprint!(Forwarded<C> { value: request, number, term; deadline: deadline; nothing: timeout_reply, version, sent_at, bytes, after });
 
 impl<C: TypeConfig> Engine<C> {
-    /// The leader to which this node forwards requests, if any. A removed node forwards none, because it would not
-    /// learn the outcome.
+    /// The leader to which this node forwards requests, if any. A removed node forwards none, because it
+    /// would not learn the outcome.
     pub(super) fn forwarding_target(&self) -> Option<C::NodeId> {
         let Role::Follower(Some(LeaderContact { leader, .. })) = self.role else { return None };
         let is_wanted = self.config.forward_writes || self.always_forwards;
         (is_wanted && self.log.membership().is_member(self.id)).then_some(leader)
     }
 
-    /// Like [`step`](Self::step), as if `forward_writes` were on. That setting is for clients, which can go to the leader themselves.
+    /// Like [`step`](Self::step), as if `forward_writes` were on. That setting is for clients, which can go
+    /// to the leader themselves.
     pub(crate) fn step_forwarding(&mut self, now: Instant, input: crate::engine::Input<C>) {
         self.always_forwards = true;
         self.step(now, input);
         self.always_forwards = false;
     }
 
-    /// Registers a request to forward, and returns its number. It is never retried: without a response this node cannot
-    /// know whether the leader has executed it, and a retry could execute it twice.
+    /// Registers a request to forward, and returns its number. It is never retried: without a response this
+    /// node cannot know whether the leader has executed it, and a retry could execute it twice.
     pub(super) fn forward(
         &mut self,
         now: Instant,
@@ -125,7 +128,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Shortens the wait for forwarded writes that may be lost, to the time that a response should take after `since`.
+    /// Shortens the wait for forwarded writes that may be lost, to the time that a response should take after
+    /// `since`.
     pub(super) fn doubt_writes(&mut self, since: Instant, numbers: impl RangeBounds<u64>) {
         let deadline = since + millis(self.config.election_timeout_ms).max(2 * self.forward_latency);
         for forwarded in &mut self.forwarded {
@@ -136,7 +140,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// While forwarded requests await their responses: an entry that precedes all of theirs. Their commit may overtake those responses.
+    /// While forwarded requests await their responses: an entry that precedes all of theirs. Their commit may
+    /// overtake those responses.
     #[inline]
     pub(crate) fn unanswered_after(&self) -> Option<Index> {
         self.forwarded.first().map(|oldest| oldest.after)
@@ -170,8 +175,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// An entry of `term` that can never be committed, nor any after it, because an entry of a later term has been
-    /// applied at its index.
+    /// An entry of `term` that can never be committed, nor any after it, because an entry of a later term has
+    /// been applied at its index.
     pub(crate) fn superseded_entry(&self, term: Term) -> Option<LogId> {
         let applied = self.log.applied();
         (term < applied.term).then_some(LogId { term, ..applied })

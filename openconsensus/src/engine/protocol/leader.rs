@@ -1,7 +1,7 @@
 //! The leader's state, the start and end of a leadership, and the work that follows from that state.
 //!
-//! Modules such as `replication`, `read` and `membership` add their own methods to [`Leader`]. These reach the
-//! remainder of the engine through a [`Context`].
+//! Modules such as `replication`, `read` and `membership` add their own methods to [`Leader`]. These reach
+//! the remainder of the engine through a [`Context`].
 
 mod contact;
 pub(in crate::engine) mod presence;
@@ -55,7 +55,8 @@ pub(in crate::engine) struct Leader<C: TypeConfig> {
     pub(super) inherited: Inherited,
     /// Reads that await confirmation, in the order of their heartbeat rounds.
     pub(super) reads: VecDeque<LeaderRead<C>>,
-    /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is void.
+    /// `TimeoutNow` was sent in this term. That election overrides the voters' promises, so the lease is
+    /// void.
     is_lease_revoked: bool,
     pub(in crate::engine) transfer: Option<Transfer<C>>,
     /// The latest rejected transfer request of each peer.
@@ -121,8 +122,8 @@ pub(in crate::engine) struct Context<'a, C: TypeConfig> {
     last_id: &'a mut u64,
 }
 
-/// The log of a leader. It changes only through [`Context::append`] and [`Context::commit_to`], so no method of [`Leader`]
-/// can overwrite or delete an entry (Leader Append-Only).
+/// The log of a leader. It changes only through [`Context::append`] and [`Context::commit_to`], so no method
+/// of [`Leader`] can overwrite or delete an entry (Leader Append-Only).
 pub(super) struct LeaderLog<'a, C: TypeConfig>(&'a mut Log<C>);
 
 impl<C: TypeConfig> Deref for LeaderLog<'_, C> {
@@ -312,7 +313,8 @@ impl<C: TypeConfig> Engine<C> {
             for (_, progress) in leader.peers.iter_mut().filter(|(id, _)| voters.contains(id)) {
                 progress.liveness.contact = Some(started_at);
             }
-            // Committing a no-op entry of this term commits the inherited entries (Raft paper, section 8; thesis 6.4).
+            // Committing a no-op entry of this term commits the inherited entries (Raft paper, section 8;
+            // thesis 6.4).
             cx.append_one(Payload::Blank);
             // A predecessor that is shutting down stops at the first heartbeat.
             leader.ask_for_inherited(&mut cx);
@@ -347,8 +349,8 @@ impl<C: TypeConfig> Engine<C> {
         self.requeue_reads(leader.reads);
     }
 
-    /// Does all work that follows from the leader's state. It is level-triggered, so no event handler has to request
-    /// it. Periodic work is in [`tick`](Self::tick).
+    /// Does all work that follows from the leader's state. It is level-triggered, so no event handler has to
+    /// request it. Periodic work is in [`tick`](Self::tick).
     pub(super) fn lead(&mut self, now: Instant) {
         self.resume_changes(now);
         self.prepare_first_snapshots(now);

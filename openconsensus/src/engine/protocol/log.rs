@@ -17,7 +17,8 @@ use crate::types::{Entry, Index, LogId, Membership, MembershipAt, Payload, Store
 use sizes::Sizes;
 use tail::Tail;
 
-/// A membership does not record a node without a store id, or one whose addition was truncated, and so never forgets it.
+/// A membership does not record a node without a store id, or one whose addition was truncated, and so never
+/// forgets it.
 const FORMER_ADDRESSES_MAX: usize = 1024;
 
 /// The log and its cursors.
@@ -27,8 +28,9 @@ const FORMER_ADDRESSES_MAX: usize = 1024;
 /// stable ≤ written ≤ last,   committed ≤ last
 /// ```
 ///
-/// `committed` may exceed `stable`, because a quorum of other nodes can have an entry first (thesis 10.2.1). But an
-/// entry is applied only once it is locally durable. Otherwise a crash could leave the state machine ahead of the log.
+/// `committed` may exceed `stable`, because a quorum of other nodes can have an entry first (thesis 10.2.1).
+/// But an entry is applied only once it is locally durable. Otherwise a crash could leave the state machine
+/// ahead of the log.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Log<C: TypeConfig> {
     last: LogId,
@@ -46,7 +48,8 @@ pub(in crate::engine) struct Log<C: TypeConfig> {
     sizes: Sizes,
     /// The latest membership at or before `applied`, then all later ones, in order. Never empty.
     memberships: Vec<MembershipAt<C>>,
-    /// The nodes that have left the effective membership while this node ran. They must still learn of their removal.
+    /// The nodes that have left the effective membership while this node ran. They must still learn of their
+    /// removal.
     former_addresses: Vec<(C::NodeId, C::Node)>,
 }
 
@@ -107,7 +110,8 @@ impl<C: TypeConfig> Log<C> {
         (self.tail.start() <= after + 1).then(|| self.sizes.between(after, self.last.index))
     }
 
-    /// The size of the entries that are uncommitted or not locally durable, including those of earlier leaders.
+    /// The size of the entries that are uncommitted or not locally durable, including those of earlier
+    /// leaders.
     pub(in crate::engine) fn uncommitted_bytes(&self) -> u64 {
         self.sizes.between(self.committed.min(self.stable), self.last.index)
     }
@@ -130,8 +134,8 @@ impl<C: TypeConfig> Log<C> {
 
     /// The latest membership that is known to be committed.
     ///
-    /// The commit index may be stale after a restart. But a change starts only once the previous one is committed, so
-    /// every membership in the log except the last is committed.
+    /// The commit index may be stale after a restart. But a change starts only once the previous one is
+    /// committed, so every membership in the log except the last is committed.
     pub(super) fn committed_membership(&self) -> &MembershipAt<C> {
         let after = self.memberships.partition_point(|at| at.log_id.index <= self.committed);
         // The first one is applied, so there is always one at or before the commit index.
@@ -179,8 +183,9 @@ impl<C: TypeConfig> Log<C> {
         self.purged().index < id.index && !self.contains(id)
     }
 
-    /// Whether no valid log can contain both `id` and this node's committed prefix. Either another entry is committed
-    /// at that index, or terms would decrease along the log. Of the purged entries, only the last is known.
+    /// Whether no valid log can contain both `id` and this node's committed prefix. Either another entry is
+    /// committed at that index, or terms would decrease along the log. Of the purged entries, only the last
+    /// is known.
     pub(super) fn contradicts_committed(&self, id: LogId) -> bool {
         let known = id.index.clamp(self.purged().index, self.committed);
         let term = self.term_at(known).expect("a committed, unpurged entry is in the log");
@@ -191,11 +196,11 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// The last entry at or before `index` whose term is at most `term`, or `None` if it precedes the purged entry. No
-    /// later entry can match a log that has `term` at `index`.
+    /// The last entry at or before `index` whose term is at most `term`, or `None` if it precedes the purged
+    /// entry. No later entry can match a log that has `term` at `index`.
     ///
-    /// After a conflict, both leader and follower use this to skip whole terms. Finding the match therefore takes at
-    /// most one round trip per term (Raft paper, 5.3).
+    /// After a conflict, both leader and follower use this to skip whole terms. Finding the match therefore
+    /// takes at most one round trip per term (Raft paper, 5.3).
     pub(super) fn last_not_above(&self, index: Index, term: Term) -> Option<LogId> {
         let mut end = index.min(self.last.index);
         for start in self.terms.iter().rev() {
@@ -235,7 +240,8 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// Keeps the addresses of the nodes that `change` removes from the effective membership, until that forgets them.
+    /// Keeps the addresses of the nodes that `change` removes from the effective membership, until that
+    /// forgets them.
     #[cold]
     fn change_memberships(&mut self, change: impl FnOnce(&mut Vec<MembershipAt<C>>)) {
         let before = self.membership().clone();
@@ -252,8 +258,8 @@ impl<C: TypeConfig> Log<C> {
         self.former_addresses.iter().find(|(former, _)| *former == id).map(|(_, node)| node)
     }
 
-    /// Removes the entries at and after `from`. They conflict with the leader's, so none of them is committed. Returns
-    /// whether any of them had been submitted to the log storage.
+    /// Removes the entries at and after `from`. They conflict with the leader's, so none of them is
+    /// committed. Returns whether any of them had been submitted to the log storage.
     pub(super) fn truncate(&mut self, from: Index) -> bool {
         assert!(
             self.committed < from,
@@ -275,8 +281,8 @@ impl<C: TypeConfig> Log<C> {
         was_written
     }
 
-    /// Purges the entries up to and including `upto`. If that is beyond the last entry, the log becomes empty and
-    /// continues after it.
+    /// Purges the entries up to and including `upto`. If that is beyond the last entry, the log becomes empty
+    /// and continues after it.
     pub(super) fn purge(&mut self, upto: LogId) {
         if upto.index <= self.purged().index {
             return;
@@ -371,7 +377,8 @@ impl<C: TypeConfig> Log<C> {
         self.memberships.drain(..older.saturating_sub(1));
     }
 
-    /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if they are not in memory.
+    /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if they are not in
+    /// memory.
     #[inline]
     pub(in crate::engine) fn recent(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         self.tail.from(from, bytes_max)
@@ -382,7 +389,8 @@ impl<C: TypeConfig> Log<C> {
         self.tail.range(range)
     }
 
-    /// Evicts the stable entries up to `upto`, and eventually their individual sizes. The size since `snapshot` stays exact.
+    /// Evicts the stable entries up to `upto`, and eventually their individual sizes. The size since
+    /// `snapshot` stays exact.
     #[inline]
     pub(super) fn release_to(&mut self, upto: Index, snapshot: Index) {
         if self.tail.start() <= upto {
@@ -425,8 +433,8 @@ impl<C: TypeConfig> Log<C> {
         }
     }
 
-    /// Evicts the oldest entries, up to `upto`, from memory until `bytes_max` is met. Entries that are not durable stay, because the
-    /// log storage could not return them.
+    /// Evicts the oldest entries, up to `upto`, from memory until `bytes_max` is met. Entries that are not
+    /// durable stay, because the log storage could not return them.
     pub(super) fn shrink_tail(&mut self, bytes_max: u64, upto: Index) {
         if bytes_max < self.tail.bytes() {
             self.tail.shrink(bytes_max, upto.min(self.stable));

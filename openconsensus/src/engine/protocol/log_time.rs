@@ -52,7 +52,8 @@ impl<C: TypeConfig> Engine<C> {
         self.store_clock();
     }
 
-    /// Has the leader commit a new timestamp, for a read. An entry in flight will do, and the reader asks again if it does not.
+    /// Has the leader commit a new timestamp, for a read. An entry in flight will do, and the reader asks
+    /// again if it does not.
     pub(super) fn request_timestamp(&mut self, now: Instant, is_local: bool) {
         let is_idle = self.log.committed() == self.log.last().index && !self.holds_writes();
         let can_commit = self.view(now).is_some_and(|view| view.zone_shortage().is_none());

@@ -1,7 +1,7 @@
 //! Membership changes on the leader, and how a removed node learns of its removal.
 //!
-//! A membership takes effect when it is appended. Only one change is in progress at a time, and a change of more than
-//! one voter goes through joint consensus.
+//! A membership takes effect when it is appended. Only one change is in progress at a time, and a change of
+//! more than one voter goes through joint consensus.
 
 pub(super) mod change;
 pub(super) mod claim;
@@ -25,7 +25,8 @@ use super::election::transfer::Origin;
 use super::leader::{Context, Leader};
 
 impl<C: TypeConfig> Leader<C> {
-    /// The nodes that `change` adds, with their addresses. Rejects an invalid change before any of them is contacted.
+    /// The nodes that `change` adds, with their addresses. Rejects an invalid change before any of them is
+    /// contacted.
     pub(super) fn newcomers(
         &self,
         cx: &Context<'_, C>,
@@ -38,8 +39,8 @@ impl<C: TypeConfig> Leader<C> {
         Ok(newcomers)
     }
 
-    /// Appends the first membership of `change`, and returns its log id. `stores` has the store ids of the new members,
-    /// and `expired` the former members to forget.
+    /// Appends the first membership of `change`, and returns its log id. `stores` has the store ids of the
+    /// new members, and `expired` the former members to forget.
     pub(super) fn begin_change(
         &self,
         cx: &mut Context<'_, C>,
@@ -66,7 +67,8 @@ impl<C: TypeConfig> Leader<C> {
         self.view(cx, now).check_zones_are_current(next)
     }
 
-    /// Whether the voters of `next` could do without all other nodes. A quorum with witnesses may have no current state.
+    /// Whether the voters of `next` could do without all other nodes. A quorum with witnesses may have no
+    /// current state.
     fn keeps_state(&self, cx: &Context<'_, C>, now: Instant, next: &Membership<C>) -> bool {
         // If a witness wins an election before the change commits, only its log can catch that voter up.
         let view = self.view(cx, now);
@@ -101,8 +103,8 @@ impl<C: TypeConfig> Leader<C> {
         cx: &Context<'_, C>,
         expected: Option<LogId>,
     ) -> Result<(), ChangeMembershipError<C>> {
-        // The leader must first commit an entry of its own term. Otherwise two leaders could make different changes to
-        // the same membership, unaware of each other, and end up with disjoint quorums.
+        // The leader must first commit an entry of its own term. Otherwise two leaders could make different
+        // changes to the same membership, unaware of each other, and end up with disjoint quorums.
         if cx.log.committed() < self.term_start() {
             return Err(ChangeMembershipError::NotReady);
         }
@@ -118,7 +120,8 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// The first membership of `change`: the final one if at most one voter changes, and a joint one otherwise.
+    /// The first membership of `change`: the final one if at most one voter changes, and a joint one
+    /// otherwise.
     fn plan(
         &self,
         cx: &Context<'_, C>,
@@ -225,8 +228,9 @@ impl<C: TypeConfig> Leader<C> {
         Ok(())
     }
 
-    /// Rejects new voters without a responsive quorum: they could commit nothing, not even a change that repairs them.
-    /// A change that does not make this worse is allowed, because removing dead voters is that repair.
+    /// Rejects new voters without a responsive quorum: they could commit nothing, not even a change that
+    /// repairs them. A change that does not make this worse is allowed, because removing dead voters is that
+    /// repair.
     fn check_quorum_responsive(
         &self,
         cx: &Context<'_, C>,
@@ -234,7 +238,8 @@ impl<C: TypeConfig> Leader<C> {
         voters: &BTreeSet<C::NodeId>,
     ) -> Result<(), ChangeMembershipError<C>> {
         let current = cx.log.membership().voters();
-        // A learner is promoted only while it responds (`check_can_vote`), so only current voters can be unreachable then.
+        // A learner is promoted only while it responds (`check_can_vote`), so only current voters can be
+        // unreachable then.
         let is_silent =
             |id: &C::NodeId| self.has_yet_to_respond(*id) || self.is_unresponsive(cx.config, now, *id);
         let silent = |voters: &BTreeSet<C::NodeId>| {
@@ -279,7 +284,8 @@ impl<C: TypeConfig> Leader<C> {
         Err(ChangeMembershipError::WrongRole { id, is_voter })
     }
 
-    /// Reports a member that has lost its data or whose address is wrong, so that it is not mistaken for a slow one.
+    /// Reports a member that has lost its data or whose address is wrong, so that it is not mistaken for a
+    /// slow one.
     fn check_store(&self, cx: &Context<'_, C>, id: C::NodeId) -> Result<(), ChangeMembershipError<C>> {
         let Some(wrong_store) = self.peers.get(&id).and_then(|progress| progress.liveness.wrong_store())
         else {
@@ -292,7 +298,8 @@ impl<C: TypeConfig> Leader<C> {
         }))
     }
 
-    /// Checks that `id` may become one of `voters`. With a backlog to apply, it would stop writes if it had to lead.
+    /// Checks that `id` may become one of `voters`. With a backlog to apply, it would stop writes if it had
+    /// to lead.
     fn check_caught_up(
         &self,
         cx: &Context<'_, C>,
@@ -314,7 +321,8 @@ impl<C: TypeConfig> Leader<C> {
         Err(ChangeMembershipError::NotCaughtUp { id, behind: view.unapplied(peer), limit: 0 })
     }
 
-    /// A new voter that lags far behind or is unresponsive could keep the cluster from committing (thesis 4.2.1).
+    /// A new voter that lags far behind or is unresponsive could keep the cluster from committing (thesis
+    /// 4.2.1).
     fn check_can_vote(
         &self,
         cx: &Context<'_, C>,
@@ -330,14 +338,16 @@ impl<C: TypeConfig> Leader<C> {
         if !progress.liveness.has_responded_within(2 * cx.config.election_timeout_ms_max(), now) {
             Err(ChangeMembershipError::NotActive { id })
         } else if progress.proven() == 0 || !peer.has_log() {
-            // Only the first condition is for safety: a voter's match index must not stem from a former member.
+            // Only the first condition is for safety: a voter's match index must not stem from a former
+            // member.
             Err(ChangeMembershipError::NotCaughtUp {
                 id,
                 behind,
                 limit: cx.config.tuning.promotion_lag_entries_max,
             })
         } else if peer.is_stalled() {
-            // A slow learner may be promoted, since the voters may be as slow. A stalled one could never lead.
+            // A slow learner may be promoted, since the voters may be as slow. A stalled one could never
+            // lead.
             Err(ChangeMembershipError::NotCaughtUp { id, behind: view.unapplied(peer), limit: 0 })
         } else {
             Ok(())
@@ -351,8 +361,8 @@ impl<C: TypeConfig> Leader<C> {
         voters.difference(current.voters()).all(|id| is_ready(*id))
     }
 
-    /// Takes the next step of a change, even one that an earlier leader started. It leaves joint consensus once the
-    /// joint membership is committed, and promotes the voters of the goal once they have caught up.
+    /// Takes the next step of a change, even one that an earlier leader started. It leaves joint consensus
+    /// once the joint membership is committed, and promotes the voters of the goal once they have caught up.
     pub(super) fn advance_membership_change(&self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, at) = (cx.log.committed(), cx.log.membership_at());
         if committed < at.log_id.index || committed < self.term_start() {
@@ -377,14 +387,15 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Whether a committed membership no longer has this leader as a voter, so that it must step down (thesis 4.2.2).
+    /// Whether a committed membership no longer has this leader as a voter, so that it must step down (thesis
+    /// 4.2.2).
     pub(super) fn has_removed_itself(&self, cx: &Context<'_, C>) -> bool {
         let at = cx.log.membership_at();
         at.log_id.index <= cx.log.committed() && !at.membership.is_voter(cx.id)
     }
 
-    /// Starts a transfer away from a leader that is no longer a voter. It leads until the transfer ends, which avoids
-    /// an election timeout. Returns whether a transfer is in progress.
+    /// Starts a transfer away from a leader that is no longer a voter. It leads until the transfer ends,
+    /// which avoids an election timeout. Returns whether a transfer is in progress.
     pub(super) fn transfer_before_leaving(&mut self, cx: &mut Context<'_, C>, now: Instant) -> bool {
         if self.transfer.is_none()
             && let Some(successor) = self.best_target(cx, now)
@@ -396,9 +407,9 @@ impl<C: TypeConfig> Leader<C> {
         self.transfer.is_some()
     }
 
-    /// Sends one heartbeat to a predecessor that has removed itself, so that it learns of the new term and steps down.
-    /// As a non-member it gets no other messages. If this one is lost, it learns from the responses to its own next
-    /// heartbeat.
+    /// Sends one heartbeat to a predecessor that has removed itself, so that it learns of the new term and
+    /// steps down. As a non-member it gets no other messages. If this one is lost, it learns from the
+    /// responses to its own next heartbeat.
     pub(super) fn notify_predecessor(&self, cx: &mut Context<'_, C>, predecessor: Option<C::NodeId>) {
         if let Some(predecessor) = predecessor.filter(|id| !cx.log.membership().is_member(*id)) {
             let (round, commit) = (self.round, cx.commit());
@@ -437,8 +448,8 @@ fn zoned<C: TypeConfig>(
 pub(super) struct Removal {
     /// A membership in the log has named this node at some time since it started.
     pub(super) was_member: bool,
-    /// A committed membership that excludes this node, as reported by a member. This node missed the change, so its log
-    /// has only earlier memberships.
+    /// A committed membership that excludes this node, as reported by a member. This node missed the change,
+    /// so its log has only earlier memberships.
     notice: Option<LogId>,
     /// A member has proved that the entry which added this node will never be committed.
     is_discarded: bool,
@@ -450,15 +461,16 @@ impl Removal {
         self.notice.is_some()
     }
 
-    /// Discards the notice, because a leader has contacted or invited this node, or an operator has asked it to campaign.
+    /// Discards the notice, because a leader has contacted or invited this node, or an operator has asked it
+    /// to campaign.
     pub(super) fn revoke(&mut self) {
         (self.notice, self.is_discarded) = (None, false);
     }
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// This node's membership status. It is [`Removed`](Standing::Removed) only once the removal is committed: until then the entry
-    /// may be truncated, or need this node to be committed (thesis 4.2.2).
+    /// This node's membership status. It is [`Removed`](Standing::Removed) only once the removal is
+    /// committed: until then the entry may be truncated, or need this node to be committed (thesis 4.2.2).
     pub fn standing(&self) -> Standing {
         if self.removal.is_notified() {
             return Standing::Removed;
@@ -473,8 +485,8 @@ impl<C: TypeConfig> Engine<C> {
         };
         standing_in(self.log.membership()).unwrap_or_else(|| {
             let committed = &self.log.committed_membership().membership;
-            // A membership keeps the store ids of former members, also across restarts. No leader sends this node one that
-            // has forgotten it. A custom driver may have no store ids.
+            // A membership keeps the store ids of former members, also across restarts. No leader sends this
+            // node one that has forgotten it. A custom driver may have no store ids.
             let was_member = committed
                 .store(self.id)
                 .map_or(self.store.is_none() && self.removal.was_member, |store| store == self.store);
@@ -499,8 +511,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Called at an election timeout without a campaign. The leader may be silent because it has removed this node, in
-    /// which case a member responds with `Removed`.
+    /// Called at an election timeout without a campaign. The leader may be silent because it has removed this
+    /// node, in which case a member responds with `Removed`.
     pub(super) fn ask_if_removed(&mut self) {
         if self.sends_no_vote_requests() {
             let others: Vec<_> =
@@ -515,11 +527,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Sends a removal notice if `from` is no longer a member. It may have missed its removal, and would campaign
-    /// forever.
+    /// Sends a removal notice if `from` is no longer a member. It may have missed its removal, and would
+    /// campaign forever.
     ///
-    /// Its vote request is still decided by term and log alone, because the candidate's membership determines whose
-    /// vote counts.
+    /// Its vote request is still decided by term and log alone, because the candidate's membership determines
+    /// whose vote counts.
     pub(super) fn notify_if_removed(&mut self, from: C::NodeId, campaign: Option<u64>) {
         let committed = self.log.committed_membership();
         let is_member = committed.membership.is_member(from) || self.log.membership().is_member(from);
@@ -536,8 +548,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Handles the report that no membership up to the committed entry `last` has included this node. If `last` is later than the
-    /// entry that adds this node, no future leader's log contains that entry.
+    /// Handles the report that no membership up to the committed entry `last` has included this node. If
+    /// `last` is later than the entry that adds this node, no future leader's log contains that entry.
     pub(super) fn on_discarded(&mut self, last: LogId) {
         let added = self.log.membership_at();
         let is_pending = added.membership.names(self.id, self.store) && self.has_never_joined();
@@ -546,11 +558,11 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Handles a removal notice. It is accepted only in response to the current campaign, or to the query of
-    /// a leaderless node that does not campaign. It is ignored if this node knows a later membership: then the node was
-    /// added again, and the sender does not know that yet.
+    /// a leaderless node that does not campaign. It is ignored if this node knows a later membership: then
+    /// the node was added again, and the sender does not know that yet.
     ///
-    /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks a
-    /// committed entry, so it could not win an election, and the leader's next message revokes the notice.
+    /// Accepting a notice is harmless even if the node has been added again without knowing it. It then lacks
+    /// a committed entry, so it could not win an election, and the leader's next message revokes the notice.
     pub(super) fn on_removed(
         &mut self,
         now: Instant,
@@ -559,8 +571,8 @@ impl<C: TypeConfig> Engine<C> {
         membership: LogId,
     ) {
         let has_asked = campaign.is_none() && self.sends_no_vote_requests() && self.leader().is_none();
-        // A member's store is never added again, so any committed membership after one that names it is proof. The effective
-        // membership may be an uncommitted entry of a later term than that proof.
+        // A member's store is never added again, so any committed membership after one that names it is
+        // proof. The effective membership may be an uncommitted entry of a later term than that proof.
         let committed = self.log.committed_membership();
         let is_final = !self.store.is_none() && committed.membership.names(self.id, self.store);
         let known = if is_final { committed } else { self.log.membership_at() };

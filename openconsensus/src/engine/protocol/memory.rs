@@ -1,11 +1,13 @@
-//! The memory of an engine, of which a host may run thousands: releases what is unused, and prefetches what a write needs.
+//! The memory of an engine, of which a host may run thousands: releases what is unused, and prefetches what a
+//! write needs.
 
 use crate::engine::{Engine, Role};
 use crate::types::prefetch::{Depth, prefetch};
 use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
-    /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present peers have.
+    /// Evicts entries beyond the cache limit and, on a host, those that the state machine and all present
+    /// peers have.
     #[inline(always)]
     pub(super) fn trim_log(&mut self) {
         if self.is_on_host {
@@ -25,15 +27,17 @@ impl<C: TypeConfig> Engine<C> {
         if matches!(self.role, Role::Leader(_)) { self.log.tail_bytes() } else { 0 }
     }
 
-    /// Evicts the oldest entries beyond `bytes_max`, but none that the state machine has yet to get. Peers get them from the log.
+    /// Evicts the oldest entries beyond `bytes_max`, but none that the state machine has yet to get. Peers
+    /// get them from the log.
     pub(crate) fn shrink_cache(&mut self, bytes_max: u64) {
         self.log.shrink_tail(bytes_max, self.log.dispatched());
     }
 
     /// Loads what the replication of a write uses into the CPU cache. It affects nothing but speed.
     ///
-    /// A driver of hundreds of engines can call it before it steps one that has not run recently. The CPU then waits for the cache misses
-    /// together, instead of one after another. On an engine that is cached, it only costs time.
+    /// A driver of hundreds of engines can call it before it steps one that has not run recently. The CPU
+    /// then waits for the cache misses together, instead of one after another. On an engine that is cached,
+    /// it only costs time.
     pub fn prefetch(&self) {
         prefetch(self);
         prefetch(&*self.config);
@@ -59,7 +63,7 @@ impl<C: TypeConfig> Engine<C> {
         self.trim_log();
         self.log.shrink_to_fit(self.snapshots.last.index);
         self.writes.shrink_to_fit();
-        self.held_replies.shrink_to_fit();
+        self.deferred_replies.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.forwarded.shrink_to_fit();
         self.awaited_transfers.shrink_to_fit();

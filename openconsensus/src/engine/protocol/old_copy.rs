@@ -1,14 +1,17 @@
 //! Stops a node for a conflict of histories, such as a sole voter that runs on an old copy of its stores.
 //!
-//! A sole voter is in every quorum of its membership, and of any that can follow it without its acknowledgement. So it has stored every
-//! entry that its cluster has committed. If a leader of that cluster names a committed entry that it lacks, it has lost data. An
-//! uncommitted entry proves nothing: it may be that of a leader which has just removed itself.
+//! A sole voter is in every quorum of its membership, and of any that can follow it without its
+//! acknowledgement. So it has stored every entry that its cluster has committed. If a leader of that cluster
+//! names a committed entry that it lacks, it has lost data. An uncommitted entry proves nothing: it may be
+//! that of a leader which has just removed itself.
 //!
-//! A removed node proves nothing either, because it may be the old copy. A member tells it of its removal, which is such an entry.
+//! A removed node proves nothing either, because it may be the old copy. A member tells it of its removal,
+//! which is such an entry.
 //!
-//! A copy that has served may have used the cluster's terms again, so that a member cannot tell its entries from the real ones. So a
-//! node that starts as the only voter leads a peer only after that peer has responded to a [query](crate::message::QUERY) with the index of its
-//! membership. A peer that has committed a later membership responds only with the news of a removal.
+//! A copy that has served may have used the cluster's terms again, so that a member cannot tell its entries
+//! from the real ones. So a node that starts as the only voter leads a peer only after that peer has
+//! responded to a [query](crate::message::QUERY) with the index of its membership. A peer that has committed
+//! a later membership responds only with the news of a removal.
 
 use std::time::Instant;
 
@@ -32,16 +35,19 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether `request_id` is that of a query from a node of `cluster` whose membership this node has seen replaced.
+    /// Whether `request_id` is that of a query from a node of `cluster` whose membership this node has seen
+    /// replaced.
     pub(super) fn is_query_of_old_copy(&self, request_id: u64, cluster: ClusterId) -> bool {
         let committed = self.log.committed_membership();
         cluster == committed.membership.cluster()
             && request_id.checked_sub(QUERY).is_some_and(|index| 0 < index && index < committed.log_id.index)
     }
 
-    /// Whether the committed membership has removed `leader`, which then learns that. A leader that removes itself may finish its term.
+    /// Whether the committed membership has removed `leader`, which then learns that. A leader that removes
+    /// itself may finish its term.
     ///
-    /// The id may have returned with another store while this node lagged. A message does not name its sender's store, so this node asks.
+    /// The id may have returned with another store while this node lagged. A message does not name its
+    /// sender's store, so this node asks.
     #[inline(always)]
     pub(super) fn ignores_removed_leader(&mut self, leader: C::NodeId, term: Term) -> bool {
         let is_followed = term == self.term && self.leader() == Some(leader);
@@ -113,8 +119,8 @@ impl<C: TypeConfig> Engine<C> {
         (is_missed && self.is_sole_voter()).then_some(committed)
     }
 
-    /// A copy that has not served is like any store that has lost writes, and may be replaced. One that has may hold the only copy of
-    /// acknowledged writes, so it stops, and leaves the choice to the operator.
+    /// A copy that has not served is like any store that has lost writes, and may be replaced. One that has
+    /// may hold the only copy of acknowledged writes, so it stops, and leaves the choice to the operator.
     #[cold]
     pub(super) fn on_missed_entry(&mut self, now: Instant, leader: C::NodeId, missed: LogId) {
         self.mark_dirty();
@@ -132,7 +138,8 @@ impl<C: TypeConfig> Engine<C> {
         self.stop_when_saved(now, Fatal::HistoryConflict(details));
     }
 
-    /// Stops once the hard state is durable. It has the commit index, so that a restarted node cannot let a leader overwrite those entries.
+    /// Stops once the hard state is durable. It has the commit index, so that a restarted node cannot let a
+    /// leader overwrite those entries.
     pub(super) fn stop_when_saved(&mut self, now: Instant, reason: Fatal) {
         self.mark_dirty();
         self.step_down(now);
@@ -140,7 +147,8 @@ impl<C: TypeConfig> Engine<C> {
         self.writes.stage_hard_state();
     }
 
-    /// Records that the leader has this node's committed entries after all, such as when its majority has its data back.
+    /// Records that the leader has this node's committed entries after all, such as when its majority has its
+    /// data back.
     #[inline]
     pub(super) fn end_contradiction(&mut self) {
         if self.contradicted_at.is_some() {

@@ -41,24 +41,28 @@ const PROBE_BYTES_MAX: u64 = 64 << 10;
 /// ```
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine) struct Progress {
-    /// The peer's log durably matches the leader's up to this index. This is the evidence for commits, and grows only in
-    /// [`on_matched`](Self::on_matched). It returns to 0 only from below `returned_at`, so [`proven`](Self::proven) never decreases.
+    /// The peer's log durably matches the leader's up to this index. This is the evidence for commits, and
+    /// grows only in [`on_matched`](Self::on_matched). It returns to 0 only from below `returned_at`, so
+    /// [`proven`](Self::proven) never decreases.
     matched: Index,
-    /// The first entry of the next append. `matched < next`. The entries in between are in flight or, during a probe, presumed to match.
+    /// The first entry of the next append. `matched < next`. The entries in between are in flight or, during
+    /// a probe, presumed to match.
     next: Index,
-    /// If this leader has added the peer under a former member's id: that entry. Otherwise 0. It never changes. The former member
-    /// was sent only earlier entries, so an acknowledgement of less may be its own, and only guides flow control.
+    /// If this leader has added the peer under a former member's id: that entry. Otherwise 0. It never
+    /// changes. The former member was sent only earlier entries, so an acknowledgement of less may be its
+    /// own, and only guides flow control.
     returned_at: Index,
-    /// Entries up to this index may have been sent before, by this leader or another. It never decreases. An acknowledgement of them
-    /// may be old, so it does not prove that the peer is alive.
+    /// Entries up to this index may have been sent before, by this leader or another. It never decreases. An
+    /// acknowledgement of them may be old, so it does not prove that the peer is alive.
     sent: Index,
 
     /// Each change of state empties `inflight`.
     state: ProgressState,
     /// The appends that await a response, oldest first. There are none during a snapshot transfer.
     inflight: Inflight,
-    /// The congestion window, in appends, and at least 1. It drops to 1 when an append is lost or reordered, and grows by 1 with each
-    /// acknowledgement. That keeps a reordering network from being flooded with appends that the peer must reject.
+    /// The congestion window, in appends, and at least 1. It drops to 1 when an append is lost or reordered,
+    /// and grows by 1 with each acknowledgement. That keeps a reordering network from being flooded with
+    /// appends that the peer must reject.
     window: u64,
     /// The last index of the oldest append that was in flight at the previous heartbeat.
     oldest: Option<Index>,
@@ -71,15 +75,18 @@ pub(in crate::engine) struct Progress {
     pub(super) commit_sent: Index,
     /// Commits up to here are sent without delay. It never decreases.
     pub(super) commit_awaited: Index,
-    /// The log read in flight for this peer, if it needs entries that are no longer in memory. A snapshot transfer ends it.
+    /// The log read in flight for this peer, if it needs entries that are no longer in memory. A snapshot
+    /// transfer ends it.
     pub(in crate::engine) log_read: Option<Box<PendingLogRead>>,
     /// How long the previous log read took.
     pub(super) log_read_time: Duration,
-    /// Since when the latest snapshot transfer has waited for the local state machine. Each transfer starts with `None`.
+    /// Since when the latest snapshot transfer has waited for the local state machine. Each transfer starts
+    /// with `None`.
     pub(in crate::engine) snapshot_delayed_since: Option<Instant>,
     /// Settled once `matched` has grown.
     pub(super) first_snapshot: FirstSnapshot,
-    /// Set once the peer is removed, and never unset: until when the leader keeps replicating to it, so that it learns of its removal.
+    /// Set once the peer is removed, and never unset: until when the leader keeps replicating to it, so that
+    /// it learns of its removal.
     pub(in crate::engine) removal_deadline: Option<Instant>,
 
     pub(in crate::engine) liveness: Liveness,
@@ -101,7 +108,8 @@ fingerprint! { Progress {
     deadline: not_before, removal_deadline;
     part: liveness, quiescence;
     parts: report, log_read;
-    // These only choose among successors, and postpone membership changes or a repeated read. Only the driver asks for first snapshots and credit.
+    // These only choose among successors, and postpone membership changes or a repeated read. Only the driver
+    // asks for first snapshots and credit.
     nothing: catch_up, pace, log_read_time, first_snapshot, credit
 } }
 
@@ -138,7 +146,8 @@ struct InflightAppend {
     bytes: u64,
     /// See [`Credit::spend`].
     charged_bytes: u64,
-    /// The current heartbeat round when the append was sent. `None` if the entry `last` may have been sent before.
+    /// The current heartbeat round when the append was sent. `None` if the entry `last` may have been sent
+    /// before.
     first_sent_in: Option<u64>,
 }
 
@@ -147,15 +156,16 @@ struct InflightAppend {
 pub(super) struct Matched {
     /// A snapshot that the peer no longer needs.
     pub(super) obsolete: Option<SnapshotId>,
-    /// The peer has all entries of that snapshot, so this acknowledgement has overtaken the response to the transfer.
+    /// The peer has all entries of that snapshot, so this acknowledgement has overtaken the response to the
+    /// transfer.
     pub(super) has_installed: bool,
     /// The peer has received a message that was sent in this heartbeat round or later.
     pub(super) acked_in_round: Option<u64>,
 }
 
 impl Progress {
-    /// The progress of a peer about which nothing is known, as at the start of each term. Probing starts at `last`, the
-    /// end of the log. Entries up to `sent` may have been sent to the peer before.
+    /// The progress of a peer about which nothing is known, as at the start of each term. Probing starts at
+    /// `last`, the end of the log. Entries up to `sent` may have been sent to the peer before.
     pub(super) fn new(last: Index, sent: Index) -> Self {
         Self { next: last + 1, sent, window: u64::MAX, ..Self::default() }
     }
@@ -169,14 +179,14 @@ impl Progress {
         self.matched
     }
 
-    /// Like [`matched`](Self::matched), but 0 while that may stem from a former member with the peer's id. The
-    /// two are equal for every voter.
+    /// Like [`matched`](Self::matched), but 0 while that may stem from a former member with the peer's id.
+    /// The two are equal for every voter.
     pub(in crate::engine) fn proven(&self) -> Index {
         if self.matched < self.returned_at { 0 } else { self.matched }
     }
 
-    /// The entry at [`proven`](Self::proven), which the peer must have. The term of a purged entry is known only from
-    /// the leader's `term_start` on. An acknowledgement of less has counted towards no commit.
+    /// The entry at [`proven`](Self::proven), which the peer must have. The term of a purged entry is known
+    /// only from the leader's `term_start` on. An acknowledgement of less has counted towards no commit.
     pub(super) fn proven_entry<C: TypeConfig>(&self, cx: &Context<'_, C>, term_start: Index) -> LogId {
         let index = self.proven();
         if term_start <= index {
@@ -272,7 +282,8 @@ impl Progress {
         is_open.then(|| bytes_max.min(config.tuning.inflight_bytes_max - self.inflight.bytes))
     }
 
-    /// Records an append up to `last`, sent in `round`. An empty one is not tracked while others are in flight.
+    /// Records an append up to `last`, sent in `round`. An empty one is not tracked while others are in
+    /// flight.
     #[inline]
     pub(super) fn on_sent(&mut self, last: Index, bytes: u64, round: u64) {
         assert!(
@@ -293,8 +304,9 @@ impl Progress {
         }
     }
 
-    /// Whether an append may be lost: it was in flight at the previous heartbeat, and still is. A probe is overdue at
-    /// every heartbeat. Call this once per heartbeat, and send an empty append if it returns `true`.
+    /// Whether an append may be lost: it was in flight at the previous heartbeat, and still is. A probe is
+    /// overdue at every heartbeat. Call this once per heartbeat, and send an empty append if it returns
+    /// `true`.
     pub(super) fn is_overdue(&mut self) -> bool {
         let oldest = self.inflight.appends.front().map(|sent| sent.last);
         let is_old = std::mem::replace(&mut self.oldest, oldest) == oldest;
@@ -351,8 +363,8 @@ impl Progress {
         self.next = self.matched + 1;
     }
 
-    /// Handles the rejection of an append whose previous index was `rejected`. Returns whether the leader must probe
-    /// further back, which it need not for a stale rejection.
+    /// Handles the rejection of an append whose previous index was `rejected`. Returns whether the leader
+    /// must probe further back, which it need not for a stale rejection.
     pub(super) fn on_conflict(&mut self, now: Instant, rejected: Index, retry_ms: u64) -> bool {
         // The rejection is stale, or the peer has lost data. The next heartbeat detects the latter.
         if rejected <= self.proven() {
@@ -364,9 +376,10 @@ impl Progress {
                 self.matched = 0;
                 true
             }
-            // An earlier append was lost or reordered. Resend at once the first time, and back off if it recurs.
-            // Each append starts where another ends, so a rejection at any other index predates the latest resend.
-            // If a transport has split the append instead, the next heartbeat finds it overdue.
+            // An earlier append was lost or reordered. Resend at once the first time, and back off if it
+            // recurs. Each append starts where another ends, so a rejection at any other index predates the
+            // latest resend. If a transport has split the append instead, the next heartbeat finds it
+            // overdue.
             ProgressState::Replicate if self.inflight.appends.iter().any(|sent| sent.last == rejected) => {
                 if self.window == 1 {
                     self.back_off(now, retry_ms);

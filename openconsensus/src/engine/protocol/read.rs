@@ -22,8 +22,8 @@ pub(super) struct PendingRead {
     deadline: Instant,
     /// The leader may serve it from its lease, without a heartbeat round.
     by_lease: bool,
-    /// The id of the `ReadRequest` that covers it. Reads with the same `by_lease` share a request. `None` until it is
-    /// sent.
+    /// The id of the `ReadRequest` that covers it. Reads with the same `by_lease` share a request. `None`
+    /// until it is sent.
     pub(super) sent: Option<u64>,
 }
 
@@ -66,11 +66,12 @@ impl<C: TypeConfig> Leader<C> {
         });
     }
 
-    /// Starts one heartbeat round for all reads that have arrived since the previous round. It waits until that round
-    /// is confirmed; if it is lost, the next tick starts another. A quiesced group stays quiesced.
+    /// Starts one heartbeat round for all reads that have arrived since the previous round. It waits until
+    /// that round is confirmed; if it is lost, the next tick starts another. A quiesced group stays quiesced.
     pub(super) fn start_read_round(&mut self, cx: &mut Context<'_, C>, now: Instant, is_quiesced: bool) {
         let is_wanted = self.reads.back().is_some_and(|read| self.round < read.round);
-        // A quiesced leader has no next tick to replace a lost round, so it waits only for rounds that confirm a read.
+        // A quiesced leader has no next tick to replace a lost round, so it waits only for rounds that
+        // confirm a read.
         let is_first = || is_quiesced && self.reads.front().is_some_and(|read| self.round < read.round);
         if is_wanted && (is_first() || self.round <= self.confirmed_round(cx)) {
             self.send_heartbeats(cx, now, is_quiesced);
@@ -82,7 +83,8 @@ impl<C: TypeConfig> Leader<C> {
         self.reads.front()?.deadline.checked_sub(millis(config.tuning.read_timeout_ms))
     }
 
-    /// The latest heartbeat round that a quorum has acknowledged in this term. The leader acknowledges its own rounds.
+    /// The latest heartbeat round that a quorum has acknowledged in this term. The leader acknowledges its
+    /// own rounds.
     fn confirmed_round(&self, cx: &Context<'_, C>) -> u64 {
         cx.log.membership().quorum_value(|id| match self.peers.get(&id) {
             _ if id == cx.id => self.round,
@@ -129,7 +131,8 @@ impl<C: TypeConfig> Engine<C> {
         let requester = Requester::Peer { peer: from, id: read };
         let Some((leader, mut cx)) = self.leading() else { return };
         leader.expedite_commit(from, cx.log.committed());
-        // Ignore a retransmission. The original also arrived after the peer's reads began, so its response serves them.
+        // Ignore a retransmission. The original also arrived after the peer's reads began, so its response
+        // serves them.
         if leader.reads.iter().all(|read| read.requester != requester) {
             leader.read(&mut cx, now, requester, deadline, by_lease);
             self.timers.set_earlier(Timer::Read, deadline);
@@ -165,8 +168,8 @@ impl<C: TypeConfig> Engine<C> {
         millis(2 * self.config.heartbeat_interval_ms())
     }
 
-    /// Completes the reads of request `id` and of all earlier requests. A response that may have come from the lease
-    /// completes only lease reads.
+    /// Completes the reads of request `id` and of all earlier requests. A response that may have come from
+    /// the lease completes only lease reads.
     pub(super) fn on_read_response(&mut self, id: u64, index: Index) {
         let requested = self.reads.iter().find(|read| read.sent == Some(id));
         let Some(by_lease) = requested.map(|read| read.by_lease) else { return };

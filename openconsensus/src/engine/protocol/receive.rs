@@ -107,7 +107,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The messages of replication, reads and writes. `term` is the current one, unless the message's rule is `Handler`.
+    /// The messages of replication, reads and writes. `term` is the current one, unless the message's rule is
+    /// `Handler`.
     #[inline(always)]
     fn on_body(&mut self, now: Instant, from: C::NodeId, term: Term, body: Body<C>) {
         match body {

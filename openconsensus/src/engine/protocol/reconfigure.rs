@@ -22,8 +22,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         // The timers were set from the old timeouts, and may be too far in the future.
         if let Role::Leader(leader) = &mut self.role {
-            // Contact times reflect the old heartbeat interval, and could look like a lost quorum under the new
-            // timeout.
+            // Contact times reflect the old heartbeat interval, and could look like a lost quorum under the
+            // new timeout.
             leader.since = now;
             self.timers.set(Timer::Tick, now);
         } else {

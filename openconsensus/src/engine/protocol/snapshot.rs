@@ -1,4 +1,5 @@
-//! Snapshots: builds, recovery from a failed build or transfer, and the purge of the entries that a snapshot covers.
+//! Snapshots: builds, recovery from a failed build or transfer, and the purge of the entries that a snapshot
+//! covers.
 
 mod backoff;
 pub(super) mod first;
@@ -23,8 +24,8 @@ use on_demand::OnDemand;
 /// The node's current snapshot, and any build or installation in progress.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Snapshots<C: TypeConfig> {
-    /// The last entry of the current snapshot or of a later [flush](on_demand), or [`LogId::ZERO`] if there is no
-    /// readable one. No purge may pass it.
+    /// The last entry of the current snapshot or of a later [flush](on_demand), or [`LogId::ZERO`] if there
+    /// is no readable one. No purge may pass it.
     pub(in crate::engine) last: LogId,
     /// The metadata of the current snapshot. After a restart only `last` is known.
     pub(in crate::engine) meta: Option<Box<SnapshotMeta<C>>>,
@@ -92,7 +93,8 @@ impl<C: TypeConfig> Snapshots<C> {
         }
     }
 
-    /// Whether a build has failed, or the snapshot has proved unreadable, and none has been built or installed since.
+    /// Whether a build has failed, or the snapshot has proved unreadable, and none has been built or
+    /// installed since.
     pub(in crate::engine) fn is_failing(&self, now: Instant) -> bool {
         self.backoff.not_before.is_some() || self.fails_on_demand(now)
     }
@@ -121,7 +123,8 @@ impl<C: TypeConfig> Snapshots<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Supplies the size of the recovered snapshot. Without it, the first snapshot after a restart would not be proportional.
+    /// Supplies the size of the recovered snapshot. Without it, the first snapshot after a restart would not
+    /// be proportional.
     pub(crate) fn restore_snapshot_size(&mut self, bytes: Option<u64>) {
         self.snapshots.size_bytes = bytes.unwrap_or(0);
     }
@@ -204,8 +207,8 @@ impl<C: TypeConfig> Engine<C> {
         // A later one may have been installed meanwhile. One that is being installed becomes current
         // afterwards.
         if self.snapshots.last.index <= meta.last.index && meta.last.index <= self.log.dispatched() {
-            // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once a peer has
-            // installed the replacement.
+            // The replacement for a corrupt snapshot may be corrupt too, so the back-off resets only once a
+            // peer has installed the replacement.
             if self.snapshots.last != LogId::ZERO {
                 self.snapshots.backoff.failures = 0;
             }
@@ -235,8 +238,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Handles a transfer that failed because the snapshot is unreadable here. The node then counts as having no
-    /// snapshot, so it purges nothing more and builds a new one.
+    /// Handles a transfer that failed because the snapshot is unreadable here. The node then counts as having
+    /// no snapshot, so it purges nothing more and builds a new one.
     pub(super) fn on_snapshot_unreadable(&mut self, now: Instant, id: SnapshotId, last: Option<LogId>) {
         // It may have been replaced since.
         let is_current = last.is_none_or(|last| last == self.snapshots.stored());
@@ -302,15 +305,16 @@ impl<C: TypeConfig> Engine<C> {
                              so it needs another snapshot; raise the limit if this repeats"
                         );
                     } else {
-                        // The peer has already committed this snapshot's entries, and is waiting for its disk.
-                        // Resending at once would not help.
+                        // The peer has already committed this snapshot's entries, and is waiting for its
+                        // disk. Resending at once would not help.
                         progress.not_before = Some(now + millis(retry_ms));
                     }
                 }
             }
             Some(_) | None => {
                 self.counters.snapshots_unsent += 1;
-                // The driver ends a transfer once the log after it is purged, which is no fault of the peer or its link.
+                // The driver ends a transfer once the log after it is purged, which is no fault of the peer
+                // or its link.
                 if matches!(progress.state(), ProgressState::Snapshot { pending, .. } if *pending < purged) {
                     progress.probe();
                 } else {
@@ -320,7 +324,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Purges the log up to and including `upto`. Panics unless the snapshot and the applied state cover that entry.
+    /// Purges the log up to and including `upto`. Panics unless the snapshot and the applied state cover that
+    /// entry.
     pub(in crate::engine) fn purge_to(&mut self, upto: LogId) {
         let snapshot = self.snapshots.last;
         let applied = self.log.applied();
@@ -354,11 +359,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Purges up to `upto` on an operator's request, even if lagging peers need the entries. Returns the last purged
-    /// entry.
+    /// Purges up to `upto` on an operator's request, even if lagging peers need the entries. Returns the last
+    /// purged entry.
     fn purge_manually(&mut self, upto: Index) -> Result<LogId, PurgeError> {
         // A witness has no snapshot that could replace the entries for a lagging voter.
-        let upto = if self.is_witness() { upto.min(self.unretained()) } else { upto };
+        let upto = if self.is_witness() { upto.min(self.unkept()) } else { upto };
         if upto <= self.log.purged().index {
             return Ok(self.log.purged());
         }

@@ -79,8 +79,8 @@ impl<C: TypeConfig> Engine<C> {
         self.log.applied()
     }
 
-    /// The match index of `peer`: its log durably equals the leader's up to there. `None` if this node is not the
-    /// leader, or does not track that peer.
+    /// The match index of `peer`: its log durably equals the leader's up to there. `None` if this node is not
+    /// the leader, or does not track that peer.
     pub fn matched(&self, peer: C::NodeId) -> Option<Index> {
         self.as_leader()?.peers.get(&peer).map(|progress| progress.proven())
     }

@@ -9,8 +9,8 @@ use crate::types::{Commands, Condition, LogId, TypeConfig};
 use super::leader::Requester;
 
 impl<C: TypeConfig> Engine<C> {
-    /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets `NotLeader` during
-    /// a leadership transfer, and `Busy` while too many bytes are uncommitted.
+    /// Why the driver should queue writes for now, if it should. A write that it submits anyway gets
+    /// `NotLeader` during a leadership transfer, and `Busy` while too many bytes are uncommitted.
     pub fn write_hold(&self) -> Option<WriteHold> {
         // A queued write would wait without a bound.
         self.hold().filter(|hold| !matches!(hold, WriteHold::Uncommitted { .. }) || !self.is_commit_blocked())
@@ -76,7 +76,8 @@ impl<C: TypeConfig> Engine<C> {
         self.gate_write(requester, commands);
     }
 
-    /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and responds.
+    /// Appends commands that have passed the schema gate, if this node is the leader and accepts writes, and
+    /// responds.
     #[inline]
     pub(in crate::engine) fn append_write(&mut self, requester: Requester<C>, commands: Commands<C>) {
         if self.may_miss_first_attempt(&commands) {
@@ -104,8 +105,8 @@ impl<C: TypeConfig> Engine<C> {
         self.respond_to_write(requester, answer);
     }
 
-    /// Whether a session write requires a later term than this node's. `Outdated` would have the caller search this log for an
-    /// earlier attempt, but that can only be in the log of that term's leader.
+    /// Whether a session write requires a later term than this node's. `Outdated` would have the caller
+    /// search this log for an earlier attempt, but that can only be in the log of that term's leader.
     #[inline]
     fn may_miss_first_attempt(&self, commands: &Commands<C>) -> bool {
         matches!(commands.condition(), Some(Condition::Term(wanted)) if self.term < wanted)

@@ -1,6 +1,8 @@
-//! Zone-aware commit: an entry commits once it is durable on a quorum, and in [`commit_zones`](Membership::commit_zones) zones.
+//! Zone-aware commit: an entry commits once it is durable on a quorum, and in
+//! [`commit_zones`](Membership::commit_zones) zones.
 //!
-//! The rule only delays commits, so Raft's safety argument is unchanged. Elections and [reads](super::read::inherited) need only a quorum.
+//! The rule only delays commits, so Raft's safety argument is unchanged. Elections and
+//! [reads](super::read::inherited) need only a quorum.
 
 use std::time::Instant;
 
@@ -14,7 +16,8 @@ use super::leader::{Context, Leader, Requester};
 impl<C: TypeConfig> Leader<C> {
     /// The highest index that is durable in enough zones, given the durable index of each member.
     ///
-    /// A request for fewer zones counts before it is appended. It must wait for earlier entries to commit, which they never would.
+    /// A request for fewer zones counts before it is appended. It must wait for earlier entries to commit,
+    /// which they never would.
     #[inline(never)]
     pub(super) fn durable_in_zones(
         &self,
@@ -46,8 +49,9 @@ impl<C: TypeConfig> View<'_, C> {
         self.condition(id).is_none_or(|peer| peer.can_acknowledge())
     }
 
-    /// Whether member `id` is up and accepts entries. If it reports a delay, it must have acknowledged an entry after `matched`, the
-    /// index at which commits wait, unless it is a learner to which this leader sends none yet.
+    /// Whether member `id` is up and accepts entries. If it reports a delay, it must have acknowledged an
+    /// entry after `matched`, the index at which commits wait, unless it is a learner to which this leader
+    /// sends none yet.
     pub(in crate::engine) fn serves_zone(self, id: C::NodeId, matched: Index) -> bool {
         let is_advanced = self.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
         let is_held_back =

@@ -1,4 +1,5 @@
-//! Exports the health of a host's groups, aggregated so that the number of series does not depend on the number of groups.
+//! Exports the health of a host's groups, aggregated so that the number of series does not depend on the
+//! number of groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use crate::types::TypeConfig;
 use super::HOST_SERIES;
 use super::out::{Out, seconds};
 
-/// Records the health of a [`Host`]'s nodes and of their peers in the installed global or thread-local recorder.
+/// Records the health of a [`Host`]'s nodes and of their peers in the installed global or thread-local
+/// recorder.
 ///
 /// It records [`HOST_SERIES`], and resets those of a former peer host once. Call it on each scrape.
 #[derive(Clone, Debug)]

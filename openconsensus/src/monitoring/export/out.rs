@@ -42,7 +42,8 @@ fn apply_delay(health: Option<NodeHealth>) -> f64 {
 /// Writes series with the label of one node or host to the installed recorder.
 pub(super) struct Out<'a> {
     pub(super) source: (&'static str, &'a str),
-    /// The counts that the recorder already has from this run of the node. Without them, counters are set to their totals.
+    /// The counts that the recorder already has from this run of the node. Without them, counters are set to
+    /// their totals.
     pub(super) exported: Option<&'a Exported>,
 }
 
@@ -64,7 +65,8 @@ impl Out<'_> {
         let key = self.key(name, labels);
         let counter = with_recorder(|recorder| recorder.register_counter(&key, &METADATA));
         let Some(exported) = self.exported else { return counter.absolute(value) };
-        // A recorder never lowers a counter, so after a restart within the process, a total would have no effect for long.
+        // A recorder never lowers a counter, so after a restart within the process, a total would have no
+        // effect for long.
         let mut exported = lock(exported);
         let known = exported.entry(key).or_default();
         counter.increment(value.saturating_sub(*known));
@@ -187,8 +189,8 @@ impl Out<'_> {
         self.gauge("openconsensus_condition", &condition, flag(membership.is_joint()));
     }
 
-    /// Records the leader's view of a peer. For a former peer (`None`) the gauges become NaN, so that no alert fires
-    /// for it.
+    /// Records the leader's view of a peer. For a former peer (`None`) the gauges become NaN, so that no
+    /// alert fires for it.
     pub(super) fn peer(&self, id: &str, peer: Option<&PeerMetrics>) {
         for progress in PROGRESS {
             let labels = [("peer", id), ("progress", &*progress.to_string())];
@@ -376,8 +378,8 @@ impl Out<'_> {
         self.histogram(names, label, histogram, (0..=26).step_by(2).map(|bits| 1 << bits), 1.0);
     }
 
-    /// Records cumulative `le` buckets in the Prometheus convention. The facade's own histograms take one value per
-    /// call, which is too slow for a million values a second.
+    /// Records cumulative `le` buckets in the Prometheus convention. The facade's own histograms take one
+    /// value per call, which is too slow for a million values a second.
     fn histogram(
         &self,
         names: &HistogramNames,

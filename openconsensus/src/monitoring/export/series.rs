@@ -2,7 +2,8 @@
 
 use metrics_facade::{KeyName, Recorder, Unit};
 
-/// A series that [`MetricsExporter`](super::MetricsExporter) or [`HostExporter`](super::HostExporter) records.
+/// A series that [`MetricsExporter`](super::MetricsExporter) or [`HostExporter`](super::HostExporter)
+/// records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
     /// The name. A histogram adds the suffixes `_bucket` (with the label `le`), `_sum` and `_count`.

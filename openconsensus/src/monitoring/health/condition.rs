@@ -91,8 +91,9 @@ impl PeerStatus {
         Reach::Presumed <= self.reach
     }
 
-    /// Whether it responds, and has [caught up](crate::guide::membership#when-a-node-has-caught-up): it has the committed entries
-    /// and has applied them, or is about to. It may then be promoted, or named as the target of a leadership transfer.
+    /// Whether it responds, and has [caught up](crate::guide::membership#when-a-node-has-caught-up): it has
+    /// the committed entries and has applied them, or is about to. It may then be promoted, or named as the
+    /// target of a leadership transfer.
     pub fn is_current(&self) -> bool {
         self.is_reachable() && self.has_caught_up()
     }
@@ -102,13 +103,14 @@ impl PeerStatus {
         self.lag <= Lag::Snapshot
     }
 
-    /// Whether it needs a snapshot, and an attempt to build, send or install one has failed or is stuck. It counts for
-    /// no quorum until one succeeds.
+    /// Whether it needs a snapshot, and an attempt to build, send or install one has failed or is stuck. It
+    /// counts for no quorum until one succeeds.
     pub fn is_stranded(&self) -> bool {
         self.lag == Lag::SnapshotFailing
     }
 
-    /// The size of the committed entries that it has not acknowledged. The size of purged entries is an estimate.
+    /// The size of the committed entries that it has not acknowledged. The size of purged entries is an
+    /// estimate.
     pub fn lag_bytes(&self) -> u64 {
         self.lag_bytes
     }
@@ -118,7 +120,8 @@ impl PeerStatus {
         self.is_witness
     }
 
-    /// Whether its latest report says that it has [diverged](HealthFault::Diverged). That stays true while it is unreachable.
+    /// Whether its latest report says that it has [diverged](HealthFault::Diverged). That stays true while it
+    /// is unreachable.
     pub fn has_diverged(&self) -> bool {
         self.reported_fault() == Some(HealthFault::Diverged)
     }

@@ -9,8 +9,9 @@ use super::{Health, PeerStatus};
 
 impl<C: TypeConfig> Health<C> {
     /// What the permanent loss of the members that `is_lost` selects would do now. Unlike
-    /// [`Membership::zone_loss`](crate::Membership::zone_loss), it counts the members that are down or lag, and how far back the log of each
-    /// witness reaches. A member that has not responded to this leader counts as empty.
+    /// [`Membership::zone_loss`](crate::Membership::zone_loss), it counts the members that are down or lag,
+    /// and how far back the log of each witness reaches. A member that has not responded to this leader
+    /// counts as empty.
     ///
     /// `None` unless this node leads, and until a new leader knows its peers.
     pub fn loss(&self, is_lost: impl Fn(C::NodeId) -> bool) -> Option<ZoneLoss> {
@@ -42,8 +43,8 @@ impl<C: TypeConfig> Health<C> {
         })
     }
 
-    /// How much of the log that a witness retains the full voter `id` lacks, by the leader's settings. At 100 no witness has the entries
-    /// that it lacks, and only another full node can catch it up.
+    /// How much of the log that a witness retains the full voter `id` lacks, by the leader's settings. At 100
+    /// no witness has the entries that it lacks, and only another full node can catch it up.
     ///
     /// `None` where [`loss`](Self::loss) is, if no witness votes, and for any peer but a full voter.
     pub fn witness_log_used_percent(&self, id: C::NodeId) -> Option<u64> {
@@ -62,7 +63,8 @@ impl<C: TypeConfig> Health<C> {
         &membership.counted_zones(|_| true) - &membership.counted_zones(is_up)
     }
 
-    /// Whether `id` is present, and has the current state or can get it from the log of a voting witness that is present.
+    /// Whether `id` is present, and has the current state or can get it from the log of a voting witness that
+    /// is present.
     fn is_whole(&self, id: C::NodeId, is_present: &dyn Fn(C::NodeId) -> bool) -> bool {
         let Some(membership) = self.membership.as_ref().filter(|it| is_present(id) && !it.is_witness(id))
         else {

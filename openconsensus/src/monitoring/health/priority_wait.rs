@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// What a voter with a higher [priority](crate::guide::membership#election-priority) than its leader waits for.
-/// `Display` states the reason. See [`PeerStatus::priority_wait`](super::PeerStatus::priority_wait).
+/// What a voter with a higher [priority](crate::guide::membership#election-priority) than its leader waits
+/// for. `Display` states the reason. See [`PeerStatus::priority_wait`](super::PeerStatus::priority_wait).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PriorityWait {

@@ -44,13 +44,13 @@ pub struct Counters {
     pub reads_by_round: u64,
     /// Requested campaigns that a lease promise blocked.
     pub campaigns_refused: u64,
-    /// Times that the clock of this node was seen to have stopped or jumped. A leader's lease ends with each. Counted
-    /// with leases only.
+    /// Times that the clock of this node was seen to have stopped or jumped. A leader's lease ends with each.
+    /// Counted with leases only.
     pub clock_jumps: u64,
     /// Messages sent.
     pub sent: MessageCounters,
-    /// Misdirected or invalid messages. [`RaftMetrics::stranger`](crate::RaftMetrics::stranger) names the latest
-    /// sender.
+    /// Misdirected or invalid messages. [`RaftMetrics::stranger`](crate::RaftMetrics::stranger) names the
+    /// latest sender.
     pub messages_refused: u64,
     /// Messages received and processed.
     pub received: MessageCounters,

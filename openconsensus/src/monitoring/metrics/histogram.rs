@@ -10,12 +10,12 @@ const STEPS_LOG2: u32 = STEPS.trailing_zeros();
 const VALUE_BITS: u32 = 42;
 const BUCKETS: usize = (VALUE_BITS - STEPS_LOG2 + 1) as usize * STEPS as usize;
 
-/// A cumulative log-linear histogram. Times are in nanoseconds, and [`since`](Self::since) gives the difference between
-/// two readings.
+/// A cumulative log-linear histogram. Times are in nanoseconds, and [`since`](Self::since) gives the
+/// difference between two readings.
 ///
 /// Values up to 16 are exact. Larger ones, up to 2⁴², use sixteen buckets per doubling, so a
-/// [`quantile`](Self::quantile) overestimates by at most a sixteenth. Count, sum and maximum are exact. It takes 8
-/// bytes per bucket between the smallest and largest value, at most 5 KB.
+/// [`quantile`](Self::quantile) overestimates by at most a sixteenth. Count, sum and maximum are exact. It
+/// takes 8 bytes per bucket between the smallest and largest value, at most 5 KB.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Histogram {
     /// The bucket of the smallest value.
@@ -87,8 +87,8 @@ impl Histogram {
         self.max = self.max.max(other.max);
     }
 
-    /// The values recorded since `earlier`, a previous reading of this histogram. The maximum is accurate to a
-    /// sixteenth.
+    /// The values recorded since `earlier`, a previous reading of this histogram. The maximum is accurate to
+    /// a sixteenth.
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = Self {
             count: self.count.saturating_sub(earlier.count),
@@ -160,8 +160,8 @@ impl Histogram {
         self.quantile(0.99)
     }
 
-    /// The number of values at or below `bound`. It is exact if `bound + 1` is a power of two; otherwise it includes
-    /// all of `bound`'s bucket.
+    /// The number of values at or below `bound`. It is exact if `bound + 1` is a power of two; otherwise it
+    /// includes all of `bound`'s bucket.
     pub fn count_up_to(&self, bound: u64) -> u64 {
         let last = bucket_of(bound);
         self.buckets().take_while(|(bucket, _)| *bucket <= last).map(|(_, count)| count).sum()

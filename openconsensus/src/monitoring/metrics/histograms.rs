@@ -8,8 +8,8 @@ use super::histogram::Histogram;
 ///
 /// On a [`Host`](crate::Host) they cover all groups of the node's worker, so do not sum them over groups.
 ///
-/// The worker reads the clock once per round, so a store call that completes at its first poll counts as zero.
-/// A batch is timed once and weighted by its number of commands. Published at most every twenty
+/// The worker reads the clock once per round, so a store call that completes at its first poll counts as
+/// zero. A batch is timed once and weighted by its number of commands. Published at most every twenty
 /// [`metrics_interval_ms`](crate::Tuning::metrics_interval_ms).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -25,7 +25,8 @@ pub struct Histograms {
     pub apply: ApplyTimes,
 }
 
-/// The stages of a write: `queued`, then `stable` and `committed` concurrently, then `applied`. `whole` spans them all.
+/// The stages of a write: `queued`, then `stable` and `committed` concurrently, then `applied`. `whole` spans
+/// them all.
 ///
 /// A batch is timed from its first command's arrival to its last command's completion.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +52,9 @@ pub struct WriteTimes {
 pub struct ReadTimes {
     /// Calls of [`Raft::read`](crate::Raft::read).
     pub by_round: Arc<Histogram>,
-    /// Reads with [`Freshness::LatestByLease`](crate::Freshness::LatestByLease), including those that fell back to a
-    /// heartbeat round. [`reads_by_lease`](crate::monitoring::Counters::reads_by_lease) counts the others.
+    /// Reads with [`Freshness::LatestByLease`](crate::Freshness::LatestByLease), including those that fell
+    /// back to a heartbeat round. [`reads_by_lease`](crate::monitoring::Counters::reads_by_lease) counts the
+    /// others.
     pub by_lease: Arc<Histogram>,
 }
 

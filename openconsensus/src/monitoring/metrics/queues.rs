@@ -9,10 +9,11 @@ pub struct QueueMetrics {
     pub admitted_bytes: u64,
     /// Commands blocked in the write queue.
     pub writers_waiting: u64,
-    /// Bytes of entries in the log that are not committed, or not durable here; limit `uncommitted_bytes_max` for what a
-    /// leader appends.
+    /// Bytes of entries in the log that are not committed, or not durable here; limit `uncommitted_bytes_max`
+    /// for what a leader appends.
     pub uncommitted_bytes: u64,
-    /// Bytes of unprocessed messages; limit `receive_bytes_max`, plus one call per peer. On a host, those of all groups.
+    /// Bytes of unprocessed messages; limit `receive_bytes_max`, plus one call per peer. On a host, those of
+    /// all groups.
     pub received_bytes: u64,
     /// Bytes queued for the state machine; limit `apply_bytes_max`.
     pub apply_backlog_bytes: u64,

@@ -50,7 +50,8 @@ impl Recorder {
     }
 }
 
-/// Records and returns the nanoseconds from `from` to `to`, or zero if two tasks read the clock in the opposite order.
+/// Records and returns the nanoseconds from `from` to `to`, or zero if two tasks read the clock in the
+/// opposite order.
 #[inline(always)]
 pub(crate) fn record(histogram: &mut Histogram, from: Instant, to: Instant, times: u64) -> u64 {
     if to <= from {

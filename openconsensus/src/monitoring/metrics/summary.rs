@@ -28,7 +28,8 @@ impl Serialize for Histogram {
     }
 }
 
-/// The count, sum, maximum and the four serialized quantiles are those of the original. Any other quantile is that of the next higher one.
+/// The count, sum, maximum and the four serialized quantiles are those of the original. Any other quantile is
+/// that of the next higher one.
 impl<'de> Deserialize<'de> for Histogram {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Summary { count, sum, p50, p90, p99, p999, max } = Summary::deserialize(deserializer)?;

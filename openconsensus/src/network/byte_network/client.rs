@@ -36,7 +36,8 @@ pub(super) const PIECES_MAX: usize = 32;
 /// The number of pieces in flight grows only while this many rounds of them fit into the request timeout.
 const ROUNDS_PER_TIMEOUT: u32 = 4;
 
-/// The attempts for one piece of a batch or snapshot. Its failure wastes the others, and among many pieces one often fails.
+/// The attempts for one piece of a batch or snapshot. Its failure wastes the others, and among many pieces
+/// one often fails.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// A [`ByteTransport`] as a trait object.
@@ -230,8 +231,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         }
     }
 
-    /// Repeats the call if the transport fails. The last call of a batch must not be repeated: later batches wait for it at
-    /// the peer, and may hold all connections.
+    /// Repeats the call if the transport fails. The last call of a batch must not be repeated: later batches
+    /// wait for it at the peer, and may hold all connections.
     async fn call(&self, target: &Target<C>, request: Request) -> Result<Response, NetworkError> {
         for _ in 1..ATTEMPTS_MAX {
             match self.call_encoded(target, request.encode(&target.header)).await {
@@ -246,7 +247,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Client<C, K> {
         let response = self.transport.call_boxed(target.peer, &target.node, request).await?;
         let response = Response::decode(response.into()).map_err(aborted)?;
         if let Response::Refused(_) = response {
-            // The address may resolve to the right node later, but a kept connection would still reach this one.
+            // The address may resolve to the right node later, but a kept connection would still reach this
+            // one.
             self.transport.forget(target.peer, &target.node);
         }
         Ok(response)

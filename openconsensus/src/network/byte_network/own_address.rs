@@ -1,8 +1,9 @@
 //! `OwnAddress`: the return address in this node's calls.
 //!
-//! A new node has no membership, so it responds to its leader at that address. The application gives one to the network, and the
-//! membership has another. Either may be wrong: the first if the application could not know it, and the second after a move.
-//! So a leader sends the first, and changes to the other one whenever a peer accepts its requests but does not call back.
+//! A new node has no membership, so it responds to its leader at that address. The application gives one to
+//! the network, and the membership has another. Either may be wrong: the first if the application could not
+//! know it, and the second after a move. So a leader sends the first, and changes to the other one whenever a
+//! peer accepts its requests but does not call back.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -20,10 +21,12 @@ pub(super) struct OwnAddress<C: TypeConfig> {
 }
 
 struct Peer<C: TypeConfig> {
-    /// The membership's address of this node, if it differed from the given one when the peer was last silent.
+    /// The membership's address of this node, if it differed from the given one when the peer was last
+    /// silent.
     listed: Option<C::Node>,
     is_told_listed: bool,
-    /// When the first and the latest request arrived that the peer has not responded to, with the current address.
+    /// When the first and the latest request arrived that the peer has not responded to, with the current
+    /// address.
     unanswered: Option<(Instant, Instant)>,
     /// Whether it has left requests unanswered for an election timeout, and has not called since.
     is_silent: bool,
@@ -99,7 +102,8 @@ impl<C: TypeConfig> Peer<C> {
         Self { listed: None, is_told_listed: false, unanswered: None, is_silent: false }
     }
 
-    /// Notes a request. Returns `true` once for each `patience` of unanswered ones. An outage starts the wait again.
+    /// Notes a request. Returns `true` once for each `patience` of unanswered ones. An outage starts the wait
+    /// again.
     fn has_waited(&mut self, now: Instant, patience: Duration) -> bool {
         let first =
             self.unanswered.filter(|(_, latest)| now < *latest + patience).map_or(now, |(first, _)| first);
@@ -109,7 +113,8 @@ impl<C: TypeConfig> Peer<C> {
     }
 }
 
-/// The group of a request that a new node may get, and must respond to. A candidate's peers have a membership.
+/// The group of a request that a new node may get, and must respond to. A candidate's peers have a
+/// membership.
 pub(super) fn request_in<C: TypeConfig>(messages: &[Message<C>]) -> Option<GroupId> {
     let is_request = |message: &&Message<C>| {
         matches!(message.body, Body::IdentityRequest { .. } | Body::Append { .. } | Body::Heartbeat { .. })

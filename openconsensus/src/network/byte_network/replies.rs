@@ -1,7 +1,8 @@
-//! `Replies`: lets a handler wait for what its request causes, so that the response carries it instead of another call.
+//! `Replies`: lets a handler wait for what its request causes, so that the response carries it instead of
+//! another call.
 //!
-//! A server may handle the calls of a connection one at a time, and a waiting handler then delays heartbeats and group commit. So a
-//! handler waits only briefly, and only if the latest such reply was quick.
+//! A server may handle the calls of a connection one at a time, and a waiting handler then delays heartbeats
+//! and group commit. So a handler waits only briefly, and only if the latest such reply was quick.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -74,7 +75,8 @@ impl<C: TypeConfig> Replies<C> {
         Self { clock, count_max, callers: Mutex::default() }
     }
 
-    /// Call it before the node receives `messages`. `preceding` other calls are in flight on their lane, and share the time to wait.
+    /// Call it before the node receives `messages`. `preceding` other calls are in flight on their lane, and
+    /// share the time to wait.
     pub(super) fn expect(
         &self,
         from: C::NodeId,
@@ -160,8 +162,8 @@ impl Reply {
     }
 }
 
-/// Responses and calls overtake each other, so other messages stay in their lane. For example, a follower must learn the index of a
-/// forwarded write before its commit.
+/// Responses and calls overtake each other, so other messages stay in their lane. For example, a follower
+/// must learn the index of a forwarded write before its commit.
 fn may_divert<C: TypeConfig>(message: &Message<C>) -> bool {
     Reply::of(message).is_some() || matches!(message.body, Body::ReadResponse { .. } | Body::Health(_))
 }

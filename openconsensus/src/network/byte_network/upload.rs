@@ -1,4 +1,5 @@
-//! Sends a snapshot in chunks, several at a time. If a chunk keeps failing, the driver resumes it in a new upload.
+//! Sends a snapshot in chunks, several at a time. If a chunk keeps failing, the driver resumes it in a new
+//! upload.
 
 use std::collections::VecDeque;
 use std::io;
@@ -87,7 +88,8 @@ struct Calls<C: TypeConfig, K> {
 }
 
 struct Call {
-    /// The response and the time that it took. A task makes the call, so that it proceeds while the snapshot is read.
+    /// The response and the time that it took. A task makes the call, so that it proceeds while the snapshot
+    /// is read.
     outcome: RemoteHandle<(Result<Response, NetworkError>, Duration)>,
     bytes: usize,
     /// How many calls were in flight once it had begun.
@@ -140,8 +142,8 @@ impl<C: TypeConfig, K: EntryCodec<C>> Calls<C, K> {
         self.round_trip = self.round_trip.min(elapsed);
         let bytes_max = self.target.piece_bytes_max.min(WINDOW_BYTES as usize / 2);
         if bytes == bytes_max {
-            // As many calls as complete in two round trips. More would queue on the link or for a connection, and
-            // delay the heartbeats.
+            // As many calls as complete in two round trips. More would queue on the link or for a connection,
+            // and delay the heartbeats.
             let calls = load as f64 * (2 * self.round_trip).div_duration_f64(elapsed);
             self.in_flight_max = (calls.ceil() as usize).clamp(1, PIECES_MAX);
         } else if elapsed < poll_interval(self.client.timeout) {

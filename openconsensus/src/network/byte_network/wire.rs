@@ -19,7 +19,8 @@ pub(super) const PIECE_OVERHEAD_BYTES: usize = 64;
 /// The header of the byte form, and the number of a variant.
 const EMPTY_REQUEST_BYTES: usize = 7;
 
-/// The size of an upload's first chunk. It grows while calls are quick, so that none times out on a thin link.
+/// The size of an upload's first chunk. It grows while calls are quick, so that none times out on a thin
+/// link.
 pub(super) const FIRST_CHUNK_BYTES: usize = 16 << 10;
 
 /// The sender and the intended peer. Every request has one, as do replies, because there is no connection to
@@ -98,8 +99,8 @@ impl Request {
         })
     }
 
-    /// Encodes [`Request::Messages`] with a whole batch, which `put` appends in place. That saves a copy of all
-    /// entries. Also returns the size of the batch, which ends the request.
+    /// Encodes [`Request::Messages`] with a whole batch, which `put` appends in place. That saves a copy of
+    /// all entries. Also returns the size of the batch, which ends the request.
     pub(super) fn encode_batch(
         header: &Header,
         Position { lane, number, preceding }: Position,
@@ -217,8 +218,8 @@ impl Header {
 }
 
 impl Piece {
-    /// Whether a chunk may be in flight beside others. The handlers of the last chunk and of an empty one wait for
-    /// the install, and only they report its result.
+    /// Whether a chunk may be in flight beside others. The handlers of the last chunk and of an empty one
+    /// wait for the install, and only they report its result.
     pub(super) fn is_concurrent(&self) -> bool {
         !self.is_last && !self.data.is_empty()
     }

@@ -1,9 +1,11 @@
-//! `Contacts`: the addresses that a network has called, so that it can tell its transport when one is no longer needed.
+//! `Contacts`: the addresses that a network has called, so that it can tell its transport when one is no
+//! longer needed.
 //!
-//! Disuse covers what a membership would not show: failed additions, return addresses, and the other groups of a host.
+//! Disuse covers what a membership would not show: failed additions, return addresses, and the other groups
+//! of a host.
 //!
-//! The groups of a host may name one peer host by different values, which may share a connection. So a host keeps an address at which
-//! no call has failed for as long as it calls that peer at any.
+//! The groups of a host may name one peer host by different values, which may share a connection. So a host
+//! keeps an address at which no call has failed for as long as it calls that peer at any.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

@@ -30,8 +30,8 @@ pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
 /// large.
 const OVERSIZED_FAILURES: u32 = 3;
 
-/// Small batches of bulk data get `round trip / CALL_INTERVAL` calls in flight, and at least one. More calls would cost
-/// CPU time and save little latency.
+/// Small batches of bulk data get `round trip / CALL_INTERVAL` calls in flight, and at least one. More calls
+/// would cost CPU time and save little latency.
 const CALL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// A batch of this size gains nothing from growing.
@@ -208,7 +208,8 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn on_response(&mut self, now: Instant, call: &Call<C>) {
-        // A response after the timeout may show a pause, and not the link's latency. So it at most doubles the timeout.
+        // A response after the timeout may show a pause, and not the link's latency. So it at most doubles
+        // the timeout.
         let latency = call.elapsed.min(call.waited.unwrap_or_else(|| self.timeout_of(call)));
         // If another call has succeeded meanwhile, only this one was slow.
         if call.waited.is_none() || 0 < self.failures {
@@ -268,7 +269,8 @@ impl<C: TypeConfig> Delivery<C> {
         }
     }
 
-    /// Cancels the calls for which others may be waiting, when the oldest has had its `timeout`. See [`LateCalls`].
+    /// Cancels the calls for which others may be waiting, when the oldest has had its `timeout`. See
+    /// [`LateCalls`].
     fn free_connections(&mut self, now: Instant, timeout: Duration) {
         let began = self.calls[0].began;
         let scheduled = self.late.on_timeout(began);
@@ -282,14 +284,15 @@ impl<C: TypeConfig> Delivery<C> {
         if let Some((before, spared_from)) = before.zip(now.checked_sub(connect_max)) {
             self.shared.cancel_late_calls(self.key, before.min(spared_from));
         }
-        // A transport that gets one call at a time often has one connection under a mutex. Waiting for a second
-        // timeout would cause an election.
+        // A transport that gets one call at a time often has one connection under a mutex. Waiting for a
+        // second timeout would cause an election.
         if self.capacity.calls_max == 1 && self.failures == 1 && connect_max < timeout {
             self.calls.clear();
         }
     }
 
-    /// Notes that the oldest call has failed or is late, perhaps because of `suspect_bytes`. Returns whether that is stray.
+    /// Notes that the oldest call has failed or is late, perhaps because of `suspect_bytes`. Returns whether
+    /// that is stray.
     fn note_failure(&mut self, now: Instant, error: NetworkError, suspect_bytes: u64) -> bool {
         let (peer, &Call { bytes, load_bytes, .. }) = (self.key.peer, &self.calls[0]);
         if self.failures == 0 {
@@ -320,7 +323,8 @@ impl<C: TypeConfig> Delivery<C> {
     }
 
     fn report(&self) {
-        // A report would cause more copies for the return address, and so keep a healthy member unreachable for good.
+        // A report would cause more copies for the return address, and so keep a healthy member unreachable
+        // for good.
         if self.key.kind == Kind::Response && self.shared.better_address(self.key.peer).is_some() {
             return;
         }

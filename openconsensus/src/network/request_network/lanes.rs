@@ -74,8 +74,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Lets the next batch begin. It waits for this one at the peer, so if it began before this one's last call,
-    /// it could hold the connection that this call needs.
+    /// Lets the next batch begin. It waits for this one at the peer, so if it began before this one's last
+    /// call, it could hold the connection that this call needs.
     pub(crate) fn on_last_call(&mut self, position: Position) {
         self.next_number = self.next_number.max(position.number + 1);
     }
@@ -137,7 +137,8 @@ impl<C: TypeConfig> Lanes<C> {
         &self.0.contacts
     }
 
-    /// Sets the local node, which gets unreachable reports, and supplies the election timeout and the runtime context.
+    /// Sets the local node, which gets unreachable reports, and supplies the election timeout and the runtime
+    /// context.
     pub(crate) fn attach(&self, receiver: Arc<dyn Receiver<C>>, binding: &Binding) {
         self.0.binding.adopt(binding);
         let _previous = lock(&self.0.receiver).replace(receiver);
@@ -159,7 +160,8 @@ impl<C: TypeConfig> Lanes<C> {
     /// Queues messages for a member.
     pub(crate) fn send(&self, peer: C::NodeId, node: &C::Node, mut messages: Vec<Message<C>>) {
         if let Some(detour) = self.detour(peer, node) {
-            // A handshake must prove its own address. Copies of the small messages show when that works again.
+            // A handshake must prove its own address. Copies of the small messages show when that works
+            // again.
             let is_handshake = |message: &Message<C>| matches!(message.body, Body::IdentityRequest { .. });
             self.send_to(peer, &detour, messages.iter().filter(|it| !is_handshake(it)).cloned().collect());
             messages.retain(|message| !message.is_bulk());
@@ -177,7 +179,8 @@ impl<C: TypeConfig> Lanes<C> {
 
     fn send_to(&self, peer: C::NodeId, node: &C::Node, messages: Vec<Message<C>>) {
         let (mut bulk, small): (Vec<_>, Vec<_>) = messages.into_iter().partition(Message::is_bulk);
-        // A follower must learn the index of a forwarded write before it applies the entry, and either lane may be the faster.
+        // A follower must learn the index of a forwarded write before it applies the entry, and either lane
+        // may be the faster.
         let copies = Vec::from_iter(small.iter().filter(|message| announces_entry(message, &bulk)).cloned());
         bulk.splice(..0, copies);
         self.queue(peer, node, Kind::Small, small);
@@ -189,13 +192,14 @@ impl<C: TypeConfig> Lanes<C> {
         let Some(node) = node else {
             return tracing::debug!(name: "raft.network.unknown", %peer, "the peer has no known address");
         };
-        // A leader also sends its appends here after a failure, in case the peer has moved. If it has not, these
-        // copies would take half of a link on which the originals already wait.
+        // A leader also sends its appends here after a failure, in case the peer has moved. If it has not,
+        // these copies would take half of a link on which the originals already wait.
         let has_backlog = |lane: &Lane<C>| lane.node == node && lane.next_bytes().is_some();
         if lock(&self.0.routes).of_kind(peer, Kind::Bulk).any(has_backlog) {
             messages.retain(|message| !matches!(message.body, Body::Append { .. }));
         }
-        // A peer may have sent an address at which it cannot be called. What has no other route then goes to the member too.
+        // A peer may have sent an address at which it cannot be called. What has no other route then goes to
+        // the member too.
         if let Some(member) = self.0.better_address(peer) {
             self.send(peer, &member, messages.iter().filter(|it| it.needs_return_route()).cloned().collect());
         }
@@ -287,8 +291,8 @@ impl<C: TypeConfig> Shared<C> {
         self.notify(Key { kind: Kind::Small, ..key }, |lane| lane.outage_end = Some(now));
     }
 
-    /// Cancels the late calls that began before `time`, in the lane `key` and the less urgent ones of its route.
-    /// One of those may hold the connection, and make no further call that would show it.
+    /// Cancels the late calls that began before `time`, in the lane `key` and the less urgent ones of its
+    /// route. One of those may hold the connection, and make no further call that would show it.
     pub(super) fn cancel_late_calls(&self, key: Key<C::NodeId>, time: Instant) {
         self.notify(key, |lane| lane.cancel_before = lane.cancel_before.max(Some(time)));
     }

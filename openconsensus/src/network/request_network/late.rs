@@ -1,17 +1,20 @@
 //! `LateCalls`: the calls that a lane keeps open without waiting for them.
 //!
-//! A late call may be opening its connection, and cancelling it would waste that work and lose its messages. But
-//! it may also hang on a dead connection, and hold a mutex or the last slot of a pool, for which all later
-//! calls wait. A lane cannot tell which. So while its calls keep timing out, it cancels the oldest at every
-//! second timeout. That frees a mutex promptly, and calls that run concurrently still get ever more time.
+//! A late call may be opening its connection, and cancelling it would waste that work and lose its messages.
+//! But it may also hang on a dead connection, and hold a mutex or the last slot of a pool, for which all
+//! later calls wait. A lane cannot tell which. So while its calls keep timing out, it cancels the oldest at
+//! every second timeout. That frees a mutex promptly, and calls that run concurrently still get ever more
+//! time.
 //!
-//! Under a mutex only the oldest call advances, so a slow connect needs a pause in which nothing is cancelled. Its
-//! length is unknown, and a pause delays the end of an outage. So each time the outage has doubled, the lane pauses
-//! for a quarter of it. Such a pause prolongs an outage by at most a quarter, and one that fits a connect has ended
-//! within ten times the connect's length. Only a lane that expects to connect pauses sooner.
+//! Under a mutex only the oldest call advances, so a slow connect needs a pause in which nothing is
+//! cancelled. Its length is unknown, and a pause delays the end of an outage. So each time the outage has
+//! doubled, the lane pauses for a quarter of it. Such a pause prolongs an outage by at most a quarter, and
+//! one that fits a connect has ended within ten times the connect's length. Only a lane that expects to
+//! connect pauses sooner.
 //!
-//! Intervals that simply double would hold a dead connection for as long again as the outage has lasted. Those of the
-//! Luby sequence ignore whether the lane has to connect, and reach the length of a slow connect much later.
+//! Intervals that simply double would hold a dead connection for as long again as the outage has lasted.
+//! Those of the Luby sequence ignore whether the lane has to connect, and reach the length of a slow connect
+//! much later.
 
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -22,8 +25,8 @@ use crate::types::TypeConfig;
 
 use super::call::Call;
 
-/// The limits of a lane's late calls. A larger call has already had time to connect, and would compete with its
-/// own retransmission.
+/// The limits of a lane's late calls. A larger call has already had time to connect, and would compete with
+/// its own retransmission.
 pub(super) const LATE_CALLS_MAX: usize = 16;
 const LATE_BYTES_MAX: u64 = 64 << 10;
 
@@ -33,8 +36,8 @@ const TIMEOUTS_PER_CANCELLATION: u32 = 2;
 /// A pause takes one part in this many of the outage so far.
 const OUTAGE_PER_PAUSE: u32 = 4;
 
-/// A lane that has to connect takes a pause of this many timeouts at once. By default that outlasts the second after
-/// which TCP repeats a lost SYN.
+/// A lane that has to connect takes a pause of this many timeouts at once. By default that outlasts the
+/// second after which TCP repeats a lost SYN.
 const CONNECT_TIMEOUTS: u32 = 8;
 
 /// By default, a pause of this many timeouts lasts about as long as any call may. The pauses then start over.

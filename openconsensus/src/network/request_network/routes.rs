@@ -1,7 +1,8 @@
 //! `Routes`: the lanes of a network, and which of them a message for an address takes.
 //!
-//! The groups of a host may name a peer host by different addresses, for example while it moves. Each address has its own lanes, so
-//! that a wrong or dead one does not disturb the others, and its messages take a route that works. A single node has one route to each peer, which follows its latest address.
+//! The groups of a host may name a peer host by different addresses, for example while it moves. Each address
+//! has its own lanes, so that a wrong or dead one does not disturb the others, and its messages take a route
+//! that works. A single node has one route to each peer, which follows its latest address.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,7 +11,8 @@ use crate::types::TypeConfig;
 
 use super::lane::{Key, Kind, Lane};
 
-/// Further addresses share a route. An application's `Node` may name its group, and thousands of lanes would batch nothing.
+/// Further addresses share a route. An application's `Node` may name its group, and thousands of lanes would
+/// batch nothing.
 const HOST_ROUTES_MAX: u8 = 4;
 
 /// A route counts as working for this long after a successful call.
@@ -40,7 +42,8 @@ impl<C: TypeConfig> Routes<C> {
         self.to(peer).filter(move |(key, _)| key.kind == kind).map(|(_, lane)| lane)
     }
 
-    /// The route for messages to the member `peer` at `node`. If that shares a working route, also the address to call instead.
+    /// The route for messages to the member `peer` at `node`. If that shares a working route, also the
+    /// address to call instead.
     pub(super) fn choose(&self, peer: C::NodeId, node: &C::Node) -> (u8, Option<C::Node>) {
         if !self.serves_host {
             return (0, None);

@@ -38,7 +38,8 @@ impl Timeout {
         if self.is_bulk(bytes) || expired == 0 {
             return shortest.saturating_mul(self.units(bytes)).saturating_mul(1 << expired.min(16));
         }
-        // Small calls must notice the end of an outage. If the link has become slow instead, late responses show it.
+        // Small calls must notice the end of an outage. If the link has become slow instead, late responses
+        // show it.
         shortest.max(election_timeout)
     }
 

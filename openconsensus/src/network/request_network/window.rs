@@ -3,8 +3,8 @@
 //! An error does not say whether a call was too large for a proxy or a thin link. So a failure halves the
 //! window, and successes double it again, more reluctantly each time that fails.
 //!
-//! Calls also fail for no lasting reason, as when a proxy sheds load. A failure is *stray* if a call at least as large has
-//! succeeded since the previous failure. A size limit or an outage causes at most one of those.
+//! Calls also fail for no lasting reason, as when a proxy sheds load. A failure is *stray* if a call at least
+//! as large has succeeded since the previous failure. A size limit or an outage causes at most one of those.
 
 use std::time::Duration;
 
@@ -58,7 +58,8 @@ impl Window {
         }
     }
 
-    /// Notes a failure that `suspect_bytes` may have caused, while `bytes` were in flight. Returns whether it is stray.
+    /// Notes a failure that `suspect_bytes` may have caused, while `bytes` were in flight. Returns whether it
+    /// is stray.
     pub(super) fn on_failure(&mut self, suspect_bytes: u64, bytes: u64) -> bool {
         let is_stray = suspect_bytes <= std::mem::take(&mut self.proven_bytes);
         if is_stray {

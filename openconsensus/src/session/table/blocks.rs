@@ -25,8 +25,8 @@ pub(super) struct Session<R> {
     pub(super) blocks: VecDeque<Block<R>>,
 }
 
-/// The responses to consecutive writes of a session, stored as one row. A row per response would dominate the cost of
-/// applying a write. A block depends only on its own writes, so it is identical on all nodes.
+/// The responses to consecutive writes of a session, stored as one row. A row per response would dominate the
+/// cost of applying a write. A block depends only on its own writes, so it is identical on all nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Block<R> {
     /// Its sequence numbers, divided by [`BLOCK_WRITES`].
@@ -45,8 +45,8 @@ pub(super) enum Slot<R> {
     Known(R),
     /// The command is being applied. Its response will be at this position among the batch's responses.
     Pending(usize),
-    /// The write was applied, but its response was discarded or cannot be decoded. Stored bytes are kept for a
-    /// build that can.
+    /// The write was applied, but its response was discarded or cannot be decoded. Stored bytes are kept for
+    /// a build that can.
     Unreadable(Option<Box<[u8]>>),
 }
 
@@ -89,8 +89,9 @@ impl<R> Session<R> {
         self.blocks.front().is_some_and(|first| first.number < oldest_open / BLOCK_WRITES)
     }
 
-    /// Reserves a slot for `write`, whose response will be at `position` among the batch's. Drops the responses that the client can no
-    /// longer request, and passes the number of each removed block to `on_removal`. Returns the block of the write.
+    /// Reserves a slot for `write`, whose response will be at `position` among the batch's. Drops the
+    /// responses that the client can no longer request, and passes the number of each removed block to
+    /// `on_removal`. Returns the block of the write.
     #[inline]
     pub(super) fn reserve(
         &mut self,

@@ -1,6 +1,7 @@
 //! A hash map for ids that clients choose.
 //!
-//! Its seed is random, so that clients cannot make their ids collide. No method reveals its order, so a run is still reproducible.
+//! Its seed is random, so that clients cannot make their ids collide. No method reveals its order, so a run
+//! is still reproducible.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::fmt;

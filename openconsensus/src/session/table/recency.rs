@@ -7,8 +7,8 @@ use crate::types::{LogTime, SessionId};
 
 use super::SessionMap;
 
-/// Lists each session once, under a time that is at most its last use. A write leaves the list alone: only the search for the oldest
-/// session corrects it.
+/// Lists each session once, under a time that is at most its last use. A write leaves the list alone: only
+/// the search for the oldest session corrects it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recency(BinaryHeap<Reverse<(LogTime, SessionId)>>);
 
@@ -23,7 +23,8 @@ impl Recency {
         self.0.peek().map(|Reverse((listed, _))| *listed)
     }
 
-    /// Takes the first session off the list, if it is the least recently used one. Otherwise corrects its place.
+    /// Takes the first session off the list, if it is the least recently used one. Otherwise corrects its
+    /// place.
     pub(super) fn take_first<R>(&mut self, sessions: &SessionMap<R>) -> Option<SessionId> {
         let Reverse((listed, id)) = self.0.pop()?;
         let last_used = sessions.get(&id)?.last_used;

@@ -1,11 +1,11 @@
 //! The stored form of the session table.
 //!
-//! A key is three big-endian numbers: the two of the session id, and the block number plus one. A value is a format byte followed by
-//! little-endian 64-bit numbers. A block has its last use and its oldest open write, then for each write its number, the length of its
-//! response, and the response.
+//! A key is three big-endian numbers: the two of the session id, and the block number plus one. A value is a
+//! format byte followed by little-endian 64-bit numbers. A block has its last use and its oldest open write,
+//! then for each write its number, the length of its response, and the response.
 //!
-//! Format 2 adds the schema version row and the [`NOT_STORED`] length. Rows that need neither are written in format 1, so that a
-//! rollback stays possible.
+//! Format 2 adds the schema version row and the [`NOT_STORED`] length. Rows that need neither are written in
+//! format 1, so that a rollback stays possible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,8 +49,8 @@ impl<C: TypeConfig> Sessions<C> {
     ///
     /// # Errors
     ///
-    /// An error of `rows`; `InvalidData` if a row is corrupt; `Unsupported` if a row has a newer format, or the state has a newer
-    /// [schema](TypeConfig::SCHEMA) version than this program.
+    /// An error of `rows`; `InvalidData` if a row is corrupt; `Unsupported` if a row has a newer format, or
+    /// the state has a newer [schema](TypeConfig::SCHEMA) version than this program.
     pub fn load<K: EntryCodec<C>>(
         rows: impl IntoIterator<Item = io::Result<([u8; 24], Bytes)>>,
     ) -> io::Result<Self> {
@@ -157,8 +157,8 @@ impl<C: TypeConfig> Decisions<C> {
 }
 
 impl SessionRow {
-    /// The rows of a table with this schema version, in which every session that began before entry `expired_below` has
-    /// expired.
+    /// The rows of a table with this schema version, in which every session that began before entry
+    /// `expired_below` has expired.
     pub(crate) fn first_rows(expired_below: Index, schema_version: u32) -> Vec<Self> {
         let version = (1 < schema_version).then(|| single(SCHEMA_VERSION, FORMAT_2, schema_version.into()));
         [single(EXPIRED_BELOW, FORMAT_1, expired_below)].into_iter().chain(version).collect()

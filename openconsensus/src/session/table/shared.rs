@@ -1,7 +1,8 @@
 //! One session table for a node and its state machine in memory.
 //!
-//! Encoding and storing the rows of each batch costs more than all else that a session adds to a write. A state in
-//! memory needs rows only for a snapshot. So it offers the node to share the table, and encodes a copy of that.
+//! Encoding and storing the rows of each batch costs more than all else that a session adds to a write. A
+//! state in memory needs rows only for a snapshot. So it offers the node to share the table, and encodes a
+//! copy of that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,8 +26,8 @@ pub(crate) type Decided<C> = (Entries<C>, Arc<Decisions<C>>);
 
 /// A state machine's handle to the table that it shares with its node. Clones refer to the same table.
 ///
-/// Only the supplied driver accepts the [offer](Self::offer). The batches of any other caller have rows, which the
-/// state machine must store as usual.
+/// Only the supplied driver accepts the [offer](Self::offer). The batches of any other caller have rows,
+/// which the state machine must store as usual.
 #[derive(Clone, Debug)]
 pub struct SharedSessions<C: TypeConfig>(Arc<Mutex<State<C>>>);
 
@@ -118,7 +119,8 @@ impl<C: TypeConfig> Sessions<C> {
         Self { schema_version, machine, sharing: Some(Sharing::Accepted(shared)), ..Self::default() }
     }
 
-    /// Fills the reserved slots, and enforces the byte limit, which otherwise happens while the rows are encoded.
+    /// Fills the reserved slots, and enforces the byte limit, which otherwise happens while the rows are
+    /// encoded.
     fn record_without_rows(
         &mut self,
         decisions: &Decisions<C>,

@@ -127,8 +127,9 @@ fn least_recently_used_session_is_evicted() {
     assert_eq!(apply_one(&mut node, count / 1000, write(0, 1, 101, 101), 0), Some(count + 1));
 }
 
-/// All sessions were last used in the same millisecond, and the writing one has the lowest id. If it evicted itself,
-/// its response would be stored but missing from memory, and a restarted node would diverge from the others.
+/// All sessions were last used in the same millisecond, and the writing one has the lowest id. If it evicted
+/// itself, its response would be stored but missing from memory, and a restarted node would diverge from the
+/// others.
 #[test]
 fn session_does_not_evict_itself() {
     let mut node = Node::default();
@@ -149,7 +150,8 @@ fn unreleased_responses_are_bounded() {
     assert_eq!(apply_one(&mut node, 0, write(0, 1, count + 1, 16), 0), Some(count + 1));
 }
 
-/// Clients retry at random. Two nodes apply the same entries in different batches, and must store the same rows.
+/// Clients retry at random. Two nodes apply the same entries in different batches, and must store the same
+/// rows.
 #[test]
 fn random_retries_are_applied_once_on_all_nodes() {
     for seed in 0..200 {

@@ -11,8 +11,8 @@ use crate::sync::clock::Clock;
 
 /// A timer for a deadline that usually moves later.
 ///
-/// It is re-armed only when the deadline moves earlier or the timer has fired. An occasional early wake-up costs less
-/// than re-arming for every heartbeat.
+/// It is re-armed only when the deadline moves earlier or the timer has fired. An occasional early wake-up
+/// costs less than re-arming for every heartbeat.
 pub(crate) struct Timer {
     clock: Arc<dyn Clock>,
     armed: Option<(Instant, BoxTimer)>,

@@ -5,11 +5,12 @@ use std::hash::{Hash, Hasher};
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
-/// A 128-bit hash of an application's state, for [`RaftStateMachine::state_digest`](crate::RaftStateMachine::state_digest).
+/// A 128-bit hash of an application's state, for
+/// [`RaftStateMachine::state_digest`](crate::RaftStateMachine::state_digest).
 ///
-/// Start with the default, which is the digest of an empty state, and [add](Self::add_row) each row. With the feature `serde`,
-/// `StateDigest::of` hashes any serializable value. Digests are the same on every platform and in every release. They detect
-/// accidents, not forgery.
+/// Start with the default, which is the digest of an empty state, and [add](Self::add_row) each row. With the
+/// feature `serde`, `StateDigest::of` hashes any serializable value. Digests are the same on every platform
+/// and in every release. They detect accidents, not forgery.
 #[derive(Clone, Copy, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct StateDigest {
@@ -18,14 +19,15 @@ pub struct StateDigest {
     pub(crate) layouts: Layouts,
 }
 
-/// A Bloom filter of the structs in a [`StateDigest`], each by its name and those of its fields. It is empty for a digest of bytes.
+/// A Bloom filter of the structs in a [`StateDigest`], each by its name and those of its fields. It is empty
+/// for a digest of bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Layouts(pub [u64; 32]);
 
 impl Layouts {
-    /// Whether different digests prove different states. If a build has changed a struct, each of two equal states has a layout that the
-    /// other lacks. A state that only lacks rows has none of its own.
+    /// Whether different digests prove different states. If a build has changed a struct, each of two equal
+    /// states has a layout that the other lacks. A state that only lacks rows has none of its own.
     pub(crate) fn is_comparable(&self, other: &Self) -> bool {
         let covers =
             |one: &Self, other: &Self| one.0.iter().zip(other.0).all(|(one, other)| other & !one == 0);
@@ -35,7 +37,8 @@ impl Layouts {
 }
 
 impl StateDigest {
-    /// Adds one row, such as `&[table, key, value]`. The order of the rows does not matter, and that of a row's fields does.
+    /// Adds one row, such as `&[table, key, value]`. The order of the rows does not matter, and that of a
+    /// row's fields does.
     pub fn add_row(&mut self, fields: &[&[u8]]) {
         let mut hasher = SipHasher13::new();
         fields.iter().for_each(|field| write_field(&mut hasher, field));
@@ -43,7 +46,8 @@ impl StateDigest {
         self.bits = Self::from_bits(self.bits().wrapping_add(hasher.finish128().as_u128())).bits;
     }
 
-    /// Adds one row, given the `StateDigest::of` its decoded value. That does not depend on how the value is encoded.
+    /// Adds one row, given the `StateDigest::of` its decoded value. That does not depend on how the value is
+    /// encoded.
     pub fn add_decoded_row(&mut self, table: &str, key: &[u8], value: &Self) {
         self.add_row(&[table.as_bytes(), key, &value.bits().to_le_bytes()]);
         self.layouts.0.iter_mut().zip(value.layouts.0).for_each(|(own, added)| *own |= added);

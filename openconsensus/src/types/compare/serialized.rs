@@ -20,13 +20,15 @@ const WRAPPERS: [&str; 4] = ["alloc::boxed::", "alloc::rc::", "alloc::sync::", "
 impl StateDigest {
     /// The digest of what `state` serializes. It allocates nothing.
     ///
-    /// The order within a map is ignored, as is that within a set or heap. Serde presents those two as sequences, so they are
-    /// recognised by the name of their type: it ends in `Set` or `Heap`, or is generic and contains `Hash`. Any other sequence keeps its order.
+    /// The order within a map is ignored, as is that within a set or heap. Serde presents those two as
+    /// sequences, so they are recognised by the name of their type: it ends in `Set` or `Heap`, or is generic
+    /// and contains `Hash`. Any other sequence keeps its order.
     ///
-    /// A hash map that is first copied into a `Vec`, as with `serde(into)`, looks like any `Vec`. Sort it, or equal states get
-    /// different digests.
+    /// A hash map that is first copied into a `Vec`, as with `serde(into)`, looks like any `Vec`. Sort it, or
+    /// equal states get different digests.
     ///
-    /// It also notes the names of each struct's fields, so a comparison gives no verdict on a build that has added or removed one.
+    /// It also notes the names of each struct's fields, so a comparison gives no verdict on a build that has
+    /// added or removed one.
     ///
     /// # Errors
     ///
@@ -52,8 +54,8 @@ impl StateDigest {
     }
 }
 
-/// Whether the type named `name`, or the collection that it points to or iterates, has no meaningful order. The name of a type without
-/// parameters counts only if it `lists_several` elements one by one.
+/// Whether the type named `name`, or the collection that it points to or iterates, has no meaningful order.
+/// The name of a type without parameters counts only if it `lists_several` elements one by one.
 fn is_unordered(name: &str, lists_several: bool) -> bool {
     let (outer, parameters) = name.split_once('<').unwrap_or((name.trim_end_matches('>'), ""));
     let outer = outer.trim_start_matches('&');
@@ -201,7 +203,8 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
     }
 
     fn serialize_str(self, value: &str) -> Done {
-        // Data has a sized type. Serde passes a bare `str` for the tag of a variant, and for a field's name under `flatten`.
+        // Data has a sized type. Serde passes a bare `str` for the tag of a variant, and for a field's name
+        // under `flatten`.
         if self.type_name == "str" {
             self.name(value);
         }
@@ -252,7 +255,8 @@ impl<'a, 'b> Serializer for &'a mut Digester<'b> {
         self.open(b'[', "", is_unordered(self.type_name, len.is_none_or(|len| 1 < len)))
     }
 
-    /// The standard collections come here, also from within a transparent wrapper or a `serialize_with` function.
+    /// The standard collections come here, also from within a transparent wrapper or a `serialize_with`
+    /// function.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Done {
         let mut sequence = self.open(b'[', "", is_unordered(type_name::<I>(), false))?;
         elements.into_iter().try_for_each(|element| sequence.element(&element))?;

@@ -1,8 +1,9 @@
 //! The versioned serde form of the hard state.
 //!
-//! A format with field names needs no version, since an absent field takes its default. A positional format cannot tell where a value
-//! ends, and version 1 begins with the term. So later versions begin with [`MARK`], which no term reaches, and their number. Serde does not
-//! say whether a binary format is positional, so all of those get the mark.
+//! A format with field names needs no version, since an absent field takes its default. A positional format
+//! cannot tell where a value ends, and version 1 begins with the term. So later versions begin with [`MARK`],
+//! which no term reaches, and their number. Serde does not say whether a binary format is positional, so all
+//! of those get the mark.
 
 use std::fmt;
 use std::marker::PhantomData;

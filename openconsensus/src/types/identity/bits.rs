@@ -1,7 +1,8 @@
 //! The serde form of a 128-bit id: a `u128`, except in the formats that cannot hold one.
 //!
-//! A serializer or deserializer cannot be asked what it supports, nor be used again after an error. So the two that lack `u128` are
-//! recognized by their type names. Every other format, JSON text included, sees a plain `u128`.
+//! A serializer or deserializer cannot be asked what it supports, nor be used again after an error. So the
+//! two that lack `u128` are recognized by their type names. Every other format, JSON text included, sees a
+//! plain `u128`.
 
 use std::any::type_name;
 use std::fmt;

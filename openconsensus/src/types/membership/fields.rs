@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterId, Membership, Parts, StoreId, TypeConfig, Zones};
 
-/// Stands in place of the cluster id in a stored membership that has ancestors. The real id and theirs follow the zones.
+/// Stands in place of the cluster id in a stored membership that has ancestors. The real id and theirs follow
+/// the zones.
 pub(crate) const FORMAT_3: ClusterId = ClusterId::new(u128::from_be_bytes(*b"membership/3\0\0\0\0"));
 
 /// Every field of a [`Membership`]. The conversions do not validate.

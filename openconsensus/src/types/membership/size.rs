@@ -11,8 +11,8 @@ const STORE_BYTES: usize = 24;
 const MEMBER_BYTES_MIN: usize = 64;
 
 impl<C: TypeConfig> Membership<C> {
-    /// Counts the members with their addresses and zones, and the former members. An application states no size for its `Node`, so the
-    /// length of the `Debug` text stands in for that.
+    /// Counts the members with their addresses and zones, and the former members. An application states no
+    /// size for its `Node`, so the length of the `Debug` text stands in for that.
     #[cold]
     pub(crate) fn size_bytes(&self) -> u64 {
         let (parts, id_bytes) = (&*self.parts, size_of::<C::NodeId>());

@@ -1,9 +1,10 @@
 //! The serde form of a membership.
 //!
-//! Format 1 has seven fields, and is written until a member gets a zone. Format 2 has [`FORMAT_2`] in place of the cluster id, and an
-//! eighth field. A positional format such as postcard learns from that marker whether the field follows. A reader of format 1 that ignored
-//! the field would find itself in another cluster, instead of leading without the rule for zones.
-//! Format 3 is that of a cluster with ancestors. It has [`FORMAT_3`] there, the eighth field even without zones, and a ninth.
+//! Format 1 has seven fields, and is written until a member gets a zone. Format 2 has [`FORMAT_2`] in place
+//! of the cluster id, and an eighth field. A positional format such as postcard learns from that marker
+//! whether the field follows. A reader of format 1 that ignored the field would find itself in another
+//! cluster, instead of leading without the rule for zones. Format 3 is that of a cluster with ancestors. It
+//! has [`FORMAT_3`] there, the eighth field even without zones, and a ninth.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -30,7 +30,8 @@ impl<I: Copy + Ord> Zones<I> {
     }
 }
 
-/// What the permanent loss of a zone or a node does to a cluster. See [`Membership::zone_loss`] and [`Health::loss`](crate::Health::loss).
+/// What the permanent loss of a zone or a node does to a cluster. See [`Membership::zone_loss`] and
+/// [`Health::loss`](crate::Health::loss).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ZoneLoss {
@@ -38,7 +39,8 @@ pub enum ZoneLoss {
     Survives,
     /// No write is lost, but writes fail until an operator lowers [`Membership::commit_zones`].
     BlocksWrites,
-    /// No write is lost, but the quorum is. The cluster must be [recovered](crate::recover_cluster) from a survivor.
+    /// No write is lost, but the quorum is. The cluster must be [recovered](crate::recover_cluster) from a
+    /// survivor.
     NeedsRecovery,
     /// Acknowledged writes may exist in that zone only.
     MayLoseWrites,
@@ -82,14 +84,15 @@ impl<C: TypeConfig> Membership<C> {
         inserted(self.nodes().keys().filter_map(|id| self.zone(*id)))
     }
 
-    /// In how many zones an entry must be durable to commit, in addition to a quorum. Voters and learners count, and witnesses do not.
-    /// The default, 1, requires only the quorum.
+    /// In how many zones an entry must be durable to commit, in addition to a quorum. Voters and learners
+    /// count, and witnesses do not. The default, 1, requires only the quorum.
     #[inline]
     pub fn commit_zones(&self) -> u32 {
         self.parts.zones.as_ref().map_or(1, |zones| zones.commit)
     }
 
-    /// What losing all members in `zone` would do if the others were healthy. Members without a zone count as survivors.
+    /// What losing all members in `zone` would do if the others were healthy. Members without a zone count as
+    /// survivors.
     pub fn zone_loss(&self, zone: &str) -> ZoneLoss {
         let is_lost = |id| self.zone(id) == Some(zone);
         let required = self.commit_zones() as usize;
@@ -106,7 +109,8 @@ impl<C: TypeConfig> Membership<C> {
         }
     }
 
-    /// The members that count towards [`commit_zones`](Self::commit_zones). A cluster cannot be recovered from a witness.
+    /// The members that count towards [`commit_zones`](Self::commit_zones). A cluster cannot be recovered
+    /// from a witness.
     fn counted_members(&self) -> impl Iterator<Item = (C::NodeId, &str)> {
         self.nodes().keys().filter(|id| !self.is_witness(**id)).filter_map(|id| Some((*id, self.zone(*id)?)))
     }
@@ -121,7 +125,8 @@ impl<C: TypeConfig> Membership<C> {
         self.commit_zones() <= 1 || self.commit_zones() as usize <= self.counted_zones(counts).len()
     }
 
-    /// The greatest value that members in `zones` different zones have reached, or 0 if there are fewer zones.
+    /// The greatest value that members in `zones` different zones have reached, or 0 if there are fewer
+    /// zones.
     pub(crate) fn zone_value(&self, zones: u32, value: impl Fn(C::NodeId) -> u64) -> u64 {
         let reached = |at_least| zones as usize <= self.counted_zones(|id| at_least <= value(id)).len();
         self.counted_members().map(|(id, _)| value(id)).filter(|value| reached(*value)).max().unwrap_or(0)

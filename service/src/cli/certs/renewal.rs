@@ -1,4 +1,5 @@
-//! Renews a CA's certificate inside a CA file. Its name and key stay, so existing certificates and CRLs remain valid.
+//! Renews a CA's certificate inside a CA file. Its name and key stay, so existing certificates and CRLs
+//! remain valid.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -11,8 +12,8 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::process::outcome::{Failure, Result, say};
 
-/// Replaces the certificate that has the name and key of `renewed`, if it expires before the Unix time `needed_until`.
-/// Fails if the file has no such certificate.
+/// Replaces the certificate that has the name and key of `renewed`, if it expires before the Unix time
+/// `needed_until`. Fails if the file has no such certificate.
 pub(super) fn renew(
     program: &str,
     path: &Path,

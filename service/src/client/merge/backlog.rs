@@ -1,8 +1,8 @@
 //! Limits a merger's writes, in flight and queued, to what their callers wait for.
 //!
-//! A stream has few requests in flight, so the node does not notice when one client offers more than the cluster completes. The excess waits
-//! in the client, and a first-in, first-out queue would then serve only callers that are about to time out.
-//! So the client applies the rules of a node to that queue.
+//! A stream has few requests in flight, so the node does not notice when one client offers more than the
+//! cluster completes. The excess waits in the client, and a first-in, first-out queue would then serve only
+//! callers that are about to time out. So the client applies the rules of a node to that queue.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -31,8 +31,8 @@ struct State {
     length: f64,
     /// `None` until a request has succeeded.
     rate: Option<Rate>,
-    /// The highest rate that the stream has reached. While responses come in time, a lower one may only mean a
-    /// longer fixed latency, at which smaller requests would fall behind.
+    /// The highest rate that the stream has reached. While responses come in time, a lower one may only mean
+    /// a longer fixed latency, at which smaller requests would fall behind.
     peak: f64,
     /// The part of a round trip that smaller requests would not save.
     fixed: Duration,
@@ -146,7 +146,8 @@ impl Backlog {
         }
     }
 
-    /// Measures the rate by a successful request. Once it was sent, `commands` of this `length` were in flight.
+    /// Measures the rate by a successful request. Once it was sent, `commands` of this `length` were in
+    /// flight.
     pub(super) fn on_success(&self, commands: usize, length: f64, round_trip: Duration) {
         let mut state = self.lock();
         state.fixed = if commands <= REQUESTS_MAX { round_trip } else { state.fixed.min(round_trip) };
@@ -171,8 +172,8 @@ impl Backlog {
         round_trips[0] = round_trip;
     }
 
-    /// Forgets the measurements, which say little about the next stream. It keeps the window while callers give up,
-    /// because that may be why the stream was closed.
+    /// Forgets the measurements, which say little about the next stream. It keeps the window while callers
+    /// give up, because that may be why the stream was closed.
     pub(super) fn on_stream_closed(&self) {
         let mut state = self.lock();
         if 0 < state.writes && state.overload.as_ref().is_some_and(Overload::loses_callers) {

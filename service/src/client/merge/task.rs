@@ -21,7 +21,8 @@ use crate::client::{Connection, Safety, Target};
 use crate::proto::failure::Kind;
 use crate::proto::{Fallible, Session};
 
-/// Maximum requests in flight. Commands that arrive meanwhile form the next request, so merging needs no timer.
+/// Maximum requests in flight. Commands that arrive meanwhile form the next request, so merging needs no
+/// timer.
 pub(super) const REQUESTS_MAX: usize = 2;
 
 /// Maximum commands in a request.
@@ -43,7 +44,8 @@ pub(super) struct Queued<P: WriteProtocol> {
     /// When the call began, and how long it may take.
     pub(super) since: Instant,
     pub(super) timeout: Duration,
-    /// Set by the task before it sends the command, or by a caller that stops waiting. The first to set it decides.
+    /// Set by the task before it sends the command, or by a caller that stops waiting. The first to set it
+    /// decides.
     pub(super) is_taken: Arc<AtomicBool>,
 }
 
@@ -106,7 +108,8 @@ struct Sent<P: WriteProtocol> {
 }
 
 impl<P: WriteProtocol> Task<P> {
-    /// Serves one stream. The callers that it leaves make unary calls, which find the leader, and later callers start another task.
+    /// Serves one stream. The callers that it leaves make unary calls, which find the leader, and later
+    /// callers start another task.
     async fn run(mut self) {
         if let Some(open) = self.open().await {
             self.drive(open).await;

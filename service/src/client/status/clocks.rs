@@ -1,12 +1,14 @@
 //! Compares the wall clocks of the members and of this client.
 //!
-//! Log time cannot replace that: a leader sets it from its own clock, and an idle cluster does not tell a restarted node.
+//! Log time cannot replace that: a leader sets it from its own clock, and an idle cluster does not tell a
+//! restarted node.
 
 use super::report::ClusterStatus;
 use crate::metrics::clock::{SKEW_MS_MAX, describe_offset};
 use crate::proto::Fault;
 
-/// How far a clock that read `clock_ms` during a call is at least ahead of the caller's, which read `sent_ms` and `received_ms`.
+/// How far a clock that read `clock_ms` during a call is at least ahead of the caller's, which read `sent_ms`
+/// and `received_ms`.
 pub(super) fn offset_ms(clock_ms: u64, sent_ms: u64, received_ms: u64) -> i64 {
     clock_ms.wrapping_sub(clock_ms.max(sent_ms).min(received_ms)).cast_signed()
 }

@@ -59,8 +59,8 @@ impl ClusterStatus {
         }
     }
 
-    /// Whether a member has committed a membership without `node` that is no older than the node's own. A node that is cut off or
-    /// hangs during its removal learns of that late.
+    /// Whether a member has committed a membership without `node` that is no older than the node's own. A
+    /// node that is cut off or hangs during its removal learns of that late.
     pub(super) fn has_removed(&self, node: &NodeStatus) -> bool {
         let known = node.membership.as_ref().map_or(0, |membership| membership.index);
         let statuses = self.members.iter().filter_map(|one| one.status.as_ref());

@@ -100,7 +100,8 @@ impl ClusterStatus {
         Some(Remark { topic: Topic::Other, text })
     }
 
-    /// Whether nobody can connect to a member, and nothing shows that it still runs. The leader counts it as active until a timeout.
+    /// Whether nobody can connect to a member, and nothing shows that it still runs. The leader counts it as
+    /// active until a timeout.
     pub(super) fn is_going_silent(&self, one: &MemberStatus) -> bool {
         let (id, errors) = (one.member.id, self.leader_status().map(|leader| &leader.peer_errors));
         one.cause() == Some(Cause::Unreachable)
@@ -124,8 +125,8 @@ impl ClusterStatus {
         })
     }
 
-    /// This client's error with a member, or else the leader's, such as an entry that the member cannot decode. It follows a colon,
-    /// and is empty if there is none.
+    /// This client's error with a member, or else the leader's, such as an entry that the member cannot
+    /// decode. It follows a colon, and is empty if there is none.
     fn contact_error(&self, one: &MemberStatus) -> String {
         let of_leader = || self.leader_status()?.peer_errors.iter().find(|error| error.id == one.member.id);
         let text = one.problem.as_ref().map(|problem| &problem.text).or_else(|| Some(&of_leader()?.text));
@@ -208,7 +209,8 @@ mod tests {
         }
     }
 
-    /// The leader's fault for a node that has moved comes and goes: each response clears it, and each failed dial sets it.
+    /// The leader's fault for a node that has moved comes and goes: each response clears it, and each failed
+    /// dial sets it.
     #[test]
     fn node_that_the_leader_cannot_call_gets_one_remark() {
         let fault = Fault { name: HealthFault::Unreachable.name().into(), ..Fault::default() };

@@ -95,7 +95,8 @@ impl ClusterStatus {
             .then_some(witness)
     }
 
-    /// Whether a leader other than a stuck witness has responded, and no member rejects clients because of another cluster.
+    /// Whether a leader other than a stuck witness has responded, and no member rejects clients because of
+    /// another cluster.
     pub(crate) fn is_serving(&self) -> bool {
         let mut faults = self.members.iter().flat_map(|one| self.faults_of(one));
         self.leader.is_some()
@@ -122,7 +123,8 @@ impl ClusterStatus {
         if one.status.as_ref().is_some_and(|status| status.fatal.is_some()) {
             return Some("stopped");
         }
-        // An outsider may be joining, or have lost its data without knowing it yet. Nobody watches a removed node.
+        // An outsider may be joining, or have lost its data without knowing it yet. Nobody watches a removed
+        // node.
         let is_known =
             |status: &NodeStatus| status.standing != "outsider" && self.only_non_member().is_none();
         let fault = self.faults_of(one).first().map(|fault| fault.name.as_str());

@@ -15,7 +15,8 @@ use crate::client::{Admin, ClientError};
 use crate::metrics::clock::now_ms;
 use crate::proto::{Member, NodeStatus};
 
-/// Gets the membership from any node, and then the status of all members concurrently. Each has `timeout` to respond.
+/// Gets the membership from any node, and then the status of all members concurrently. Each has `timeout` to
+/// respond.
 ///
 /// # Errors
 ///
@@ -42,8 +43,8 @@ pub async fn cluster_status(client: &Admin, timeout: Duration) -> Result<Cluster
     Ok(report)
 }
 
-/// What the node at `endpoint` knows: the status of its cluster if it is a member, and otherwise only its own. Unlike
-/// with [`cluster_status`], members that hang cost the client's timeout only once.
+/// What the node at `endpoint` knows: the status of its cluster if it is a member, and otherwise only its
+/// own. Unlike with [`cluster_status`], members that hang cost the client's timeout only once.
 #[cfg(feature = "dashboard")]
 pub(crate) async fn cluster_status_at(client: &Admin, endpoint: &str) -> Result<ClusterStatus, ClientError> {
     let response = client.status_at(client.plan(Target::Only(endpoint), Safety::Read)).await?;
@@ -57,7 +58,8 @@ pub(crate) async fn cluster_status_at(client: &Admin, endpoint: &str) -> Result<
     Ok(non_member(client, own).await)
 }
 
-/// The status of an endpoint that belongs to no cluster yet, if none does. Such a node rejects a client that names a cluster.
+/// The status of an endpoint that belongs to no cluster yet, if none does. Such a node rejects a client that
+/// names a cluster.
 async fn waiting_node(client: &Admin) -> Option<NodeStatus> {
     let anyone = client.has_explicit_id().then(|| Admin::from(client.unpinned()))?;
     let found = join_all(client.endpoints().iter().map(|endpoint| anyone.status(endpoint))).await;
@@ -68,7 +70,8 @@ async fn waiting_node(client: &Admin) -> Option<NodeStatus> {
     found.pop()
 }
 
-/// Asks the members that `first` lists, and then those that a more up-to-date member lists, until there are no others.
+/// Asks the members that `first` lists, and then those that a more up-to-date member lists, until there are
+/// no others.
 async fn survey(client: &Admin, first: NodeStatus) -> ClusterStatus {
     // A node that is joining may be replaying the memberships of any cluster.
     let Some(cluster) = first.cluster_id.as_deref() else { return non_member(client, first).await };

@@ -13,7 +13,8 @@ use crate::proto::{Fault, Zone, ZonesResponse};
 pub(crate) enum Writes {
     Yes,
     No(String),
-    /// Not through the nodes in reach. Those out of reach are a quorum, so they are down, or serve on their side of a partition.
+    /// Not through the nodes in reach. Those out of reach are a quorum, so they are down, or serve on their
+    /// side of a partition.
     NotHere(String),
     Unknown(String),
     /// The node that was asked is no member, and so cannot tell.
@@ -148,7 +149,8 @@ mod tests {
     use super::*;
     use crate::proto::{Condition, Losses, Member, NodeStatus, PeerError, PeerStatus};
 
-    /// Node 1 leads, and shares zone a with node 2. Nodes in `killed` refuse connections, and their leader has yet to time out.
+    /// Node 1 leads, and shares zone a with node 2. Nodes in `killed` refuse connections, and their leader
+    /// has yet to time out.
     fn cluster(commit_zones: u32, killed: &[u64]) -> ClusterStatus {
         let member = |id| {
             let member = Member { id, kind: "voter".into(), ..Member::default() };

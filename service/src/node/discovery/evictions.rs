@@ -1,7 +1,7 @@
 //! Records which members autopilot has removed. Any other removal is an operator's, and the node stays out.
 //!
-//! A membership does not say who has requested a removal. So the leader tells all members, and each keeps the ids in the file
-//! `evicted`. A record that is lost only keeps a node out, until an operator adds it.
+//! A membership does not say who has requested a removal. So the leader tells all members, and each keeps the
+//! ids in the file `evicted`. A record that is lost only keeps a node out, until an operator adds it.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};

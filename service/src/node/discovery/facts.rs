@@ -41,7 +41,8 @@ impl Discovery {
         deadline: Instant,
     ) -> Result<(), String> {
         const PENDING: &str = "the node is checking its connections";
-        // With the list and certificates of another live cluster, an empty node joins that one, and its own misses it.
+        // With the list and certificates of another live cluster, an empty node joins that one, and its own
+        // misses it.
         if self.may_be_misplaced.load(Ordering::Relaxed)
             && let Some(call) = timeout_at(deadline, self.rejections()).await.or(Err(PENDING))?.last
         {
@@ -74,8 +75,8 @@ impl Discovery {
         Ok(())
     }
 
-    /// Asks the transport, because followers exchange no messages, and would find a broken link only in an election. A leader also knows
-    /// which peers accept connections but do not respond.
+    /// Asks the transport, because followers exchange no messages, and would find a broken link only in an
+    /// election. A leader also knows which peers accept connections but do not respond.
     pub(super) async fn links(&self) -> Links {
         let (metrics, health) = (self.raft.latest_metrics(), self.raft.health());
         let links = metrics.membership.membership.nodes().iter().map(async |(id, address)| {

@@ -1,6 +1,8 @@
-//! Keeps a command that founds a cluster alone from being that of a member of a larger one. The models compile this file too.
+//! Keeps a command that founds a cluster alone from being that of a member of a larger one. The models
+//! compile this file too.
 //!
-//! If such a member lost its disk and started before the others, nothing would show it that the cluster exists.
+//! If such a member lost its disk and started before the others, nothing would show it that the cluster
+//! exists.
 
 use std::collections::BTreeMap;
 

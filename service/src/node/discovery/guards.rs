@@ -1,8 +1,8 @@
 //! The table that decides whether a node serves, waits or exits.
 //!
-//! This directory's README shows the same table, and gives the reasons. The table is frozen: add no finding and no row. An
-//! operator resolves a history that it cannot tell apart by pinning the cluster id.
-//! The models in `tests/it/discovery` compile this file too, so it imports only its siblings.
+//! This directory's README shows the same table, and gives the reasons. The table is frozen: add no finding
+//! and no row. An operator resolves a history that it cannot tell apart by pinning the cluster id. The models
+//! in `tests/it/discovery` compile this file too, so it imports only its siblings.
 
 use super::proto::Report;
 use super::rules::{self, Members, Probes};
@@ -10,13 +10,15 @@ use super::rules::{self, Members, Probes};
 /// What a node has found at other addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// Before the first start of a restored node, another cluster serves in its list, or a sibling at an old member's address.
+    /// Before the first start of a restored node, another cluster serves in its list, or a sibling at an old
+    /// member's address.
     Occupied,
     /// A cluster that serves has a member at the address of this restored node.
     AddressTaken,
     /// The new addresses have a serving node of the cluster that this one fences, or a quorum of its source.
     NewAncestor,
-    /// They have fewer nodes of its source, the cluster that it was restored from without fencing, which serves.
+    /// They have fewer nodes of its source, the cluster that it was restored from without fencing, which
+    /// serves.
     NewSource,
     /// They have a single node that would stop serving, with this one as its rival.
     NewRival,
@@ -117,8 +119,8 @@ pub(super) fn is_member(report: &Report) -> bool {
     !report.is_empty && !report.is_outsider
 }
 
-/// Whether `other` was restored or recovered from the same cluster as `own`, for the same purpose. A rehearsal differs
-/// from a replacement in that it does not fence, or else in its list.
+/// Whether `other` was restored or recovered from the same cluster as `own`, for the same purpose. A
+/// rehearsal differs from a replacement in that it does not fence, or else in its list.
 pub(super) fn is_sibling(own: &Report, other: &Report) -> bool {
     let both_fence = own.ancestors.iter().any(|old| fences(other, &old.cluster_id));
     let have_no_lists = own.peers.is_empty() && other.peers.is_empty();

@@ -1,6 +1,7 @@
 //! The file `last-peers`, with the list with which the node has last served.
 //!
-//! It is not part of `fence-history`, whose presence waives the check of a node that joins a restored cluster.
+//! It is not part of `fence-history`, whose presence waives the check of a node that joins a restored
+//! cluster.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -19,7 +20,8 @@ struct LastPeers {
     peers: Vec<String>,
 }
 
-/// Empty if the file is missing or unusable. The list then counts as changed, which only makes the guards stricter.
+/// Empty if the file is missing or unusable. The list then counts as changed, which only makes the guards
+/// stricter.
 pub(super) fn load(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join(NAME)).unwrap_or_default();
     parse_versioned(&text, VERSION).map_or_default(|file: LastPeers| file.peers)

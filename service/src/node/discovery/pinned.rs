@@ -4,7 +4,8 @@ use super::guards::is_member;
 use super::proto::Report;
 use super::rules::{self, Bootstrap, Probe, Probes, Step, responses};
 
-/// Fails if the node's directory is that of a member of another cluster. The reason follows the directory's path.
+/// Fails if the node's directory is that of a member of another cluster. The reason follows the directory's
+/// path.
 pub(crate) fn check_directory(member_of: Option<&str>, required: &str) -> Result<(), String> {
     let Some(found) = member_of.filter(|found| *found != required) else { return Ok(()) };
     Err(format!(

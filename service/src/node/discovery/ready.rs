@@ -126,9 +126,11 @@ impl Facts {
         objections.into_iter().flatten().collect()
     }
 
-    /// The other exception of `/ready`: an ordered start of four nodes needs three to be ready, although they have a leader.
+    /// The other exception of `/ready`: an ordered start of four nodes needs three to be ready, although they
+    /// have a leader.
     ///
-    /// A learner may come before the last voter in that order. One that `is_new` may be that voter's replacement.
+    /// A learner may come before the last voter in that order. One that `is_new` may be that voter's
+    /// replacement.
     pub(super) fn awaits_last_node(&self, objection: &Unready, is_new: bool) -> bool {
         let mut voters = self.members.voters.iter().filter_map(|id| self.members.nodes.get(id));
         let missing = &self.members.voters - &self.live_members();
@@ -197,8 +199,8 @@ impl Facts {
         }
     }
 
-    /// Whether this node adds no zone, and members have left or stopped without which the zone rule tolerates no failure. With fewer
-    /// than three left, the orchestrator sees a node that is not ready anyway.
+    /// Whether this node adds no zone, and members have left or stopped without which the zone rule tolerates
+    /// no failure. With fewer than three left, the orchestrator sees a node that is not ready anyway.
     fn has_replaced_another_zone(&self, live: &BTreeSet<u64>) -> bool {
         let mut now = self.members.counted_zones();
         now.retain(|id, _| live.contains(id));
@@ -215,7 +217,8 @@ impl Facts {
     }
 }
 
-/// The exception of `/ready`: whether the node `own` waits for a node that an ordered start creates only once it is ready.
+/// The exception of `/ready`: whether the node `own` waits for a node that an ordered start creates only once
+/// it is ready.
 ///
 /// It holds only if the node has seen no leader since its start, other than that of a bootstrap.
 pub(super) fn awaits_other_nodes(own: &Report, members: &Members, probes: &Probes) -> bool {

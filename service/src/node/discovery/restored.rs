@@ -20,11 +20,12 @@ use crate::process::outcome::{Failure, Result};
 use crate::server::AnyRaft;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// After how many election timeouts a cluster with a quorum has a leader, and one without has forgotten its last.
+/// After how many election timeouts a cluster with a quorum has a leader, and one without has forgotten its
+/// last.
 const LEADER_TIMEOUTS: u64 = 4;
 
-/// Fails if the node must not start. Otherwise returns the record to save once it has its ports, if that is new.
-/// It sets the addresses that the running node probes in `plan`.
+/// Fails if the node must not start. Otherwise returns the record to save once it has its ports, if that is
+/// new. It sets the addresses that the running node probes in `plan`.
 pub(in crate::node) async fn check_restored(
     plan: &mut Plan,
     address: &str,
@@ -82,7 +83,8 @@ pub(in crate::node) async fn check_restored(
     Ok(None)
 }
 
-/// The addresses of the old members, and those of `--init`, which names the machines after a restore onto other ones.
+/// The addresses of the old members, and those of `--init`, which names the machines after a restore onto
+/// other ones.
 fn former_members(plan: &Plan, file: Option<&CheckFile>) -> Vec<String> {
     let mut addresses = BTreeSet::from_iter(file.iter().flat_map(|file| &file.former_members));
     if let Origin::First(list) = &plan.origin {
@@ -111,7 +113,8 @@ async fn probe(plan: &Plan, startup: &Startup) -> (Option<Verdict>, Probes) {
     }
 }
 
-/// A node that rejects this one's certificate may accept that of the next start. A proxy may accept calls for this one.
+/// A node that rejects this one's certificate may accept that of the next start. A proxy may accept calls for
+/// this one.
 fn is_conclusive(startup: &Startup, probes: &Probes) -> bool {
     let Startup { own, former_members, .. } = startup;
     let mut checked = startup.new_addresses(probes);

@@ -1,4 +1,5 @@
-//! Finds the other clusters in a running node's list, and copies of the node. The models compile this file too.
+//! Finds the other clusters in a running node's list, and copies of the node. The models compile this file
+//! too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,8 +11,8 @@ use super::rules::{self, Members, Probe, Probes, responses};
 /// What a node has seen since its start.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rivals {
-    /// The other clusters, by address. An address that stops responding keeps its entry, since a partition or an
-    /// outage must not let both clusters serve.
+    /// The other clusters, by address. An address that stops responding keeps its entry, since a partition or
+    /// an outage must not let both clusters serve.
     pub(super) seen: BTreeMap<String, (String, Finding)>,
     /// The entries of a foreign list, which outlast a restart.
     pub(super) foreign: BTreeMap<String, String>,
@@ -54,8 +55,8 @@ impl Rivals {
         verdict
     }
 
-    /// A stale list is no reason to stop a confirmed node. But a new list without any running member of the node's
-    /// cluster shows that the operator has given the machine to another.
+    /// A stale list is no reason to stop a confirmed node. But a new list without any running member of the
+    /// node's cluster shows that the operator has given the machine to another.
     fn support(&self, own: &Report, members: &Members, probes: &Probes) -> Support {
         let is_given_away =
             self.is_list_new && !self.has_served && other_members(own, probes).next().is_none();
@@ -119,8 +120,8 @@ impl Rivals {
         found
     }
 
-    /// A node that has served finds none: a new cluster on retired machines must not stop it. Nor does one that
-    /// lists a voter that may have yet to start, or an ordered start would never get past this node.
+    /// A node that has served finds none: a new cluster on retired machines must not stop it. Nor does one
+    /// that lists a voter that may have yet to start, or an ordered start would never get past this node.
     fn find_foreign_list(&mut self, own: &Report, members: &Members, probes: &Probes) -> Option<String> {
         let listed = Vec::from_iter(own.peers.iter().filter(|at| **at != own.address));
         let is_down = |at| !self.seen.contains_key(at) && !matches!(probes.get(at), Some(Probe::Up(_)));
@@ -141,7 +142,8 @@ impl Rivals {
             own.cluster_id,
             addresses(&cluster).join(", ")
         );
-        // Two single nodes that list each other both wait. Once the operator has stopped one, the other must restart.
+        // Two single nodes that list each other both wait. Once the operator has stopped one, the other must
+        // restart.
         let is_single_rival =
             matches!(&addresses(&cluster)[..], [at] if self.seen[at].1 != Finding::Separate);
         if !is_single_rival {
@@ -162,9 +164,11 @@ fn classify(other: &Report, own: &Report, probes: &Probes) -> Finding {
     if competes(other, own, probes) { Finding::Rival } else { Finding::Separate }
 }
 
-/// Whether the node `other`, of another cluster, has the list of `own`, or lists a running node of that cluster.
+/// Whether the node `other`, of another cluster, has the list of `own`, or lists a running node of that
+/// cluster.
 ///
-/// That `own` lists `other` proves nothing: a list keeps the address of a retired machine until the next restart.
+/// That `own` lists `other` proves nothing: a list keeps the address of a retired machine until the next
+/// restart.
 pub(super) fn competes(other: &Report, own: &Report, probes: &Probes) -> bool {
     let mut nodes = other_members(own, probes).chain([own]);
     other.peers == own.peers || nodes.any(|node| other.peers.contains(&node.address))
@@ -193,7 +197,8 @@ pub(super) fn find_copy(own: &Report, other: &Report, address: &str) -> Option<(
     Some((Finding::Original, reason))
 }
 
-/// Whether `other` is another process with the identity of `own`. A member's store id changes when it loses data.
+/// Whether `other` is another process with the identity of `own`. A member's store id changes when it loses
+/// data.
 fn is_twin(own: &Report, other: &Report) -> bool {
     let are_members = is_member(own) && is_member(other);
     let is_same =
@@ -201,8 +206,8 @@ fn is_twin(own: &Report, other: &Report) -> bool {
     is_same && other.id == own.id && other.run_id != own.run_id
 }
 
-/// Whether `own` must make way for `twin`, which responds at `found_at`. Of two nodes that both see the other,
-/// at least one does.
+/// Whether `own` must make way for `twin`, which responds at `found_at`. Of two nodes that both see the
+/// other, at least one does.
 fn yields(own: &Report, twin: &Report, found_at: &str) -> bool {
     // Only among sole voters does no quorum say where the node belongs.
     let are_sole_voters = own.voters == [own.id] && twin.voters == [own.id];
@@ -219,15 +224,16 @@ fn yields(own: &Report, twin: &Report, found_at: &str) -> bool {
     rank(own, !is_shared) <= rank(twin, !is_elsewhere)
 }
 
-/// Whether every quorum of `members` has a majority of the `expected` addresses. Such a cluster has no rival while it has a leader.
+/// Whether every quorum of `members` has a majority of the `expected` addresses. Such a cluster has no rival
+/// while it has a leader.
 pub(super) fn quorums_are_majorities(members: &Members, expected: &[String]) -> bool {
     let is_voter = |address: &&String| members.voters.iter().any(|id| members.nodes.get(id) == Some(address));
     let outside_quorum = members.voters.len().saturating_sub(1) / 2;
     expected.len() < 2 * expected.iter().filter(is_voter).count().saturating_sub(outside_quorum)
 }
 
-/// Whether the node `new` descends from the cluster of `old`, and was started to take its place: on a list that has them both.
-/// Otherwise it may be a clone or a rehearsal.
+/// Whether the node `new` descends from the cluster of `old`, and was started to take its place: on a list
+/// that has them both. Otherwise it may be a clone or a rehearsal.
 fn supersedes(new: &Report, old: &Report) -> bool {
     fences(new, &old.cluster_id) && [new, old].iter().all(|node| new.peers.contains(&node.address))
 }

@@ -40,7 +40,8 @@ pub(super) enum Step {
     Initialize(BTreeMap<u64, String>),
     /// Ask the leader at this address.
     Join(String),
-    /// Discard a bootstrap that cannot finish. It holds only if the previous round of probes had the same result.
+    /// Discard a bootstrap that cannot finish. It holds only if the previous round of probes had the same
+    /// result.
     Abandon,
     Wait(String),
     /// Wait for an operator.
@@ -219,7 +220,8 @@ fn must_abandon(own: &Report, bootstrap: &Bootstrap, reports: &BTreeMap<&str, &R
     if own.address == bootstrap.founder && !bootstrap.is_joint {
         return !lost.is_empty();
     }
-    // An acknowledged write is on a majority, so on one of the intact members unless the lost ones are a majority.
+    // An acknowledged write is on a majority, so on one of the intact members unless the lost ones are a
+    // majority.
     let members = bootstrap.stores.len();
     let has_lost_quorum = lost.contains(&&bootstrap.founder) || members <= 2 * lost.len();
     let has_witnesses = intact.len() + lost.len() == members && members <= 2 * intact.len();
@@ -247,7 +249,8 @@ impl Members {
         self.zones.clone().into_iter().filter(|(id, _)| !self.witnesses.contains(id)).collect()
     }
 
-    /// Whether commits survive the loss of any one member with the zones `before`, but not with those `after`.
+    /// Whether commits survive the loss of any one member with the zones `before`, but not with those
+    /// `after`.
     pub(super) fn loses_zone_tolerance(
         &self,
         before: &BTreeMap<u64, String>,
@@ -277,8 +280,8 @@ pub(super) enum Admission {
     Reject(String),
 }
 
-/// Admits `joiner`, which is a member or has never been one. With `promote`, a node that replaces no member becomes a voter, if
-/// its own list has its address: that is the operator's request for one.
+/// Admits `joiner`, which is a member or has never been one. With `promote`, a node that replaces no member
+/// becomes a voter, if its own list has its address: that is the operator's request for one.
 pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> Admission {
     let id = joiner.id;
     let Members { nodes, voters, goal, retiring, active, .. } = members;
@@ -294,7 +297,8 @@ pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> A
             "node {live} has the address {address} and is running: give each node its own --advertise"
         ));
     }
-    // The request may be a late one, of a node that has lost its data since. The leader's handshake checks only new members.
+    // The request may be a late one, of a node that has lost its data since. The leader's handshake checks
+    // only new members.
     if is_member && !active.contains(&id) {
         return Admission::Retry(format!("the leader cannot reach node {id} at {address}"));
     }
@@ -305,7 +309,8 @@ pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> A
     if replaced.is_empty() && (!promote || joiner.is_unlisted) {
         return Admission::AddLearner;
     }
-    // The leader promotes all of a goal at once, and a change by an operator cancels it. So new voters join one at a time.
+    // The leader promotes all of a goal at once, and a change by an operator cancels it. So new voters join
+    // one at a time.
     if let Some(next) = goal.difference(voters).next().filter(|_| replaced.is_empty()) {
         return Admission::Retry(format!(
             "node {next} must catch up first; remove it if it is gone for good"
@@ -322,8 +327,9 @@ pub(super) fn admit(members: &Members, joiner: &JoinRequest, promote: bool) -> A
     Admission::Set { voters, nodes }
 }
 
-/// Fails if commits could survive the loss of any one member, but no longer once member `id`, or its replacement, is in `zone` or
-/// `is_witness`. A full replica with an empty `zone` passes: it is not ready until an operator has assigned one.
+/// Fails if commits could survive the loss of any one member, but no longer once member `id`, or its
+/// replacement, is in `zone` or `is_witness`. A full replica with an empty `zone` passes: it is not ready
+/// until an operator has assigned one.
 pub(super) fn check_zone(members: &Members, id: u64, zone: &str, is_witness: bool) -> Result<(), String> {
     let required = members.commit_zones;
     let before = members.counted_zones();

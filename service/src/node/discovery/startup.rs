@@ -1,4 +1,5 @@
-//! Finds the clusters that the start of a restored or recovered node could harm. The models compile this file too.
+//! Finds the clusters that the start of a restored or recovered node could harm. The models compile this file
+//! too.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +16,23 @@ pub(super) struct Startup {
     pub(super) passed: Option<Vec<String>>,
     /// Whether a start with this address and list has been refused.
     pub(super) was_refused: bool,
-    /// The old members to ask whether their cluster has a member at this node's address, and the nodes of `--init`.
+    /// The old members to ask whether their cluster has a member at this node's address, and the nodes of
+    /// `--init`.
     pub(super) former_members: Vec<String>,
     pub(super) is_pinned: bool,
 }
 
 impl Startup {
-    /// The listed addresses and targets, except those that this cluster has checked, fences or has a member at.
+    /// The listed addresses and targets, except those that this cluster has checked, fences or has a member
+    /// at.
     pub(super) fn new_addresses(&self, probes: &Probes) -> BTreeSet<String> {
         let targets = |node: &Report| Vec::from_iter(node.ancestors.iter().map(|old| old.address.clone()));
         let mut known = Vec::new();
         known.extend(self.members.nodes.values().filter(|_| self.passed.is_some()).cloned());
         if let Some([address, list @ ..]) = self.passed.as_deref() {
             known.extend(targets(&self.own));
-            // A node that is not in its list has fenced none of it. A sole voter whose list grows may be a used machine.
+            // A node that is not in its list has fenced none of it. A sole voter whose list grows may be a
+            // used machine.
             let is_added = |at: &String| *at != self.own.address && !list.contains(at) && !known.contains(at);
             let is_used = self.own.voters == [self.own.id] && self.own.peers.iter().any(is_added);
             if list.contains(address) && !is_used || *address == self.own.address && list == self.own.peers {
@@ -50,8 +54,9 @@ impl Startup {
         all
     }
 
-    /// `claimants` are the addresses of the nodes whose cluster has a member at this node's address. Until the
-    /// node `has_waited` for an election, fewer nodes than a quorum do not show whether their cluster serves.
+    /// `claimants` are the addresses of the nodes whose cluster has a member at this node's address. Until
+    /// the node `has_waited` for an election, fewer nodes than a quorum do not show whether their cluster
+    /// serves.
     pub(super) fn judge(&self, probes: &Probes, claimants: &[&str], has_waited: bool) -> Option<Verdict> {
         let (own, new) = (&self.own, self.new_addresses(probes));
         let support = guards::support(own, &self.members, probes);
@@ -91,8 +96,9 @@ impl Startup {
         Verdict::strictest(earlier.into_iter().chain(found))
     }
 
-    /// The list with which the node starts in spite of a verdict. A pinned node that has served exits for no list. But
-    /// its pin is no permission to stop a cluster that serves, so it omits the new addresses, which it would fence.
+    /// The list with which the node starts in spite of a verdict. A pinned node that has served exits for no
+    /// list. But its pin is no permission to stop a cluster that serves, so it omits the new addresses, which
+    /// it would fence.
     pub(super) fn list_despite_verdict(&self, probes: &Probes) -> Option<Vec<String>> {
         let (own, new) = (&self.own, self.new_addresses(probes));
         let is_harmless =
@@ -117,7 +123,8 @@ impl Startup {
             && is_sibling(&self.own, other)
     }
 
-    /// Only a sole voter can serve unconfirmed. One that fences has replaced the old cluster at its first check.
+    /// Only a sole voter can serve unconfirmed. One that fences has replaced the old cluster at its first
+    /// check.
     fn former_members(&self) -> &[String] {
         let may_be_live = !self.own.sources.is_empty() || self.passed.as_ref().is_none_or(Vec::is_empty);
         if may_be_live && self.own.voters == [self.own.id] { &self.former_members } else { &[] }

@@ -77,7 +77,8 @@ impl Task {
                 Some(required) => pinned::decide(&own, required, bootstrap(&metrics).as_ref(), &probes),
                 None => rules::decide(&own, bootstrap(&metrics).as_ref(), &probes),
             };
-            // In the first round, a member may have responded before the loss of another, and have taken a write since.
+            // In the first round, a member may have responded before the loss of another, and have taken a
+            // write since.
             let is_confirmed = std::mem::replace(&mut would_abandon, step == Step::Abandon);
             match step {
                 Step::Initialize(members) => self.initialize(members).await,
@@ -99,7 +100,8 @@ impl Task {
         Ok(())
     }
 
-    /// The responses of the expected addresses, and this node's state after them. A member that follows a leader needs none.
+    /// The responses of the expected addresses, and this node's state after them. A member that follows a
+    /// leader needs none.
     async fn probe(&self) -> (Probes, RaftMetrics<Untyped>) {
         let metrics = self.node.raft.latest_metrics();
         let own = self.node.report(&metrics);
@@ -198,7 +200,8 @@ impl Task {
         let metrics = raft.latest_metrics();
         // A late message may have finished the bootstrap.
         if reason != Reason::Abandoned || bootstrap(&metrics).is_some() {
-            // The log of a joining node may begin in an earlier cluster, whose retired copy it must not replace.
+            // The log of a joining node may begin in an earlier cluster, whose retired copy it must not
+            // replace.
             let is_joining = reason == Reason::Removed && metrics.standing == Standing::Outsider;
             let cluster = if is_joining { ClusterId::NONE } else { metrics.membership.membership.cluster() };
             let dir = self.node.data_dir.clone();

@@ -21,8 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 impl Discovery {
     /// Opens and closes the gate. Fails when the node must exit.
     ///
-    /// After the first round, a cluster whose voters are the expected addresses needs no probes. A node that has moved keeps
-    /// probing its former address, because the original may start later.
+    /// After the first round, a cluster whose voters are the expected addresses needs no probes. A node that
+    /// has moved keeps probing its former address, because the original may start later.
     pub(in crate::node) async fn watch_rivals(self: Arc<Self>) -> Result<()> {
         let peers = &self.constant.peers;
         let mut last_peers = last_peers::load(&self.data_dir);
@@ -62,7 +62,8 @@ impl Discovery {
                     .is_some_and(|it| matches!(it.finding, Finding::Rival | Finding::ForeignList));
                 self.enforce(verdict)?;
                 if is_misplaced && own.is_leader && 1 < own.voters.len() {
-                    // The other members send their clients to the leader. The next round repeats a failed transfer.
+                    // The other members send their clients to the leader. The next round repeats a failed
+                    // transfer.
                     drop(self.raft.transfer_leadership(None).await);
                 }
                 if rivals.has_served && last_peers != *peers {
@@ -76,7 +77,8 @@ impl Discovery {
         }
     }
 
-    /// Ends as soon as it finds the original: while it waits for a silent address, a copy could vote a second time.
+    /// Ends as soon as it finds the original: while it waits for a silent address, a copy could vote a second
+    /// time.
     async fn probe_round(&self, addresses: Vec<String>) -> (Report, Probes) {
         let caller = &self.caller.fork();
         let probes = addresses.into_iter().map(|address| async move {

@@ -1,6 +1,6 @@
 //! The file `fence-check`, which marks a node that must not start beside a serving cluster. A restore or
-//! recovery creates it, unless it was told to replace a live cluster. A node that joins such a cluster creates
-//! it together with its first targets or sources.
+//! recovery creates it, unless it was told to replace a live cluster. A node that joins such a cluster
+//! creates it together with its first targets or sources.
 
 use std::io;
 use std::path::Path;
@@ -19,8 +19,8 @@ pub(crate) struct CheckFile {
     version: u32,
     /// The id of the new cluster.
     pub(crate) cluster_id: String,
-    /// The addresses of the old cluster's members, which this node asks whether it has taken the address of one.
-    /// A node that has joined has only [`NO_ADDRESS`] here.
+    /// The addresses of the old cluster's members, which this node asks whether it has taken the address of
+    /// one. A node that has joined has only [`NO_ADDRESS`] here.
     pub(crate) former_members: Vec<String>,
     pub(crate) last_check: Check,
 }
@@ -30,7 +30,8 @@ pub(crate) struct CheckFile {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Check {
     Pending,
-    /// The node has started. The list is empty if a probe was inconclusive, so that the next start checks again.
+    /// The node has started. The list is empty if a probe was inconclusive, so that the next start checks
+    /// again.
     Passed(Vec<String>),
     /// Another cluster was serving.
     Refused(Vec<String>),
@@ -57,7 +58,8 @@ impl CheckFile {
     /// The record of a node that starts, if it differs. `checked` is `None` after an inconclusive probe.
     pub(crate) fn pass(mut self, checked: Option<Vec<String>>, targets: &Targets) -> Option<Self> {
         if checked.as_ref().is_some_and(|checked| 1 < checked.len()) && !targets.nodes.is_empty() {
-            // A node with a list no longer asks them. After a rollback, they could keep it from starting with another list.
+            // A node with a list no longer asks them. After a rollback, they could keep it from starting with
+            // another list.
             self.former_members.retain(|at| at == NO_ADDRESS);
         }
         let last_check = Check::Passed(checked.or_else(|| self.passed()).unwrap_or_default());

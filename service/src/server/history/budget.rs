@@ -1,7 +1,8 @@
 //! `Budget`: the encoded responses that the streams of one history have yet to send.
 //!
-//! No stream waits for memory, or a crowd of paused ones would delay the others. Instead equal responses are stored once, pages shrink
-//! when half of the budget is used, and beyond the budget the response that was read least recently is dropped.
+//! No stream waits for memory, or a crowd of paused ones would delay the others. Instead equal responses are
+//! stored once, pages shrink when half of the budget is used, and beyond the budget the response that was
+//! read least recently is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,11 +11,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::PAGE_BYTES;
 
-/// What a stream may always hand to HTTP/2 at a time. That cannot be taken back. Outside the budget, a paused stream holds it, and at most one
-/// response of this size.
+/// What a stream may always hand to HTTP/2 at a time. That cannot be taken back. Outside the budget, a paused
+/// stream holds it, and at most one response of this size.
 pub(super) const PIECE_BYTES: usize = 8 << 10;
 
-/// The total size of the larger pieces in flight. Each piece costs a system call and several wake-ups on both sides.
+/// The total size of the larger pieces in flight. Each piece costs a system call and several wake-ups on both
+/// sides.
 const LARGE_PIECES_BYTES: usize = 16 << 20;
 
 /// A piece takes at most this fraction of what is left of that, so that paused streams use it up slowly.
@@ -95,7 +97,8 @@ impl Held {
 }
 
 impl Reader<'_> {
-    /// A copy of the next piece, with its permit if it is large. `None` if the response was dropped to make room.
+    /// A copy of the next piece, with its permit if it is large. `None` if the response was dropped to make
+    /// room.
     pub(super) fn next_piece(&mut self) -> Option<(Vec<u8>, Option<OwnedSemaphorePermit>)> {
         let pool = &self.budget.large_pieces;
         let wanted = (self.bytes - self.offset).min(pool.available_permits() / LARGE_PIECE_DIVISOR);

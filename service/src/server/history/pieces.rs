@@ -1,7 +1,8 @@
 //! Sends the responses of a subscription in pieces, one at a time.
 //!
-//! A response that went through tonic's encoder would stay in its buffer and in those of HTTP/2, several per stream, for as long as the
-//! client likes. So the stream frames its messages itself, and its body takes the place of tonic's.
+//! A response that went through tonic's encoder would stay in its buffer and in those of HTTP/2, several per
+//! stream, for as long as the client likes. So the stream frames its messages itself, and its body takes the
+//! place of tonic's.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -112,7 +113,8 @@ impl<'a> Sender<'a> {
             let Ok(Ok(turn)) = tokio::time::timeout(UNREAD_MAX, self.turn.clone().acquire_owned()).await
             else {
                 result = result.and_then(|()| Err(give_up()));
-                // A client that gets part of a response reports that, and not the status. The budget can reclaim the rest.
+                // A client that gets part of a response reports that, and not the status. The budget can
+                // reclaim the rest.
                 if matches!(unsent, Unsent::Large(reader) if reader.has_begun()) {
                     continue;
                 }

@@ -1,4 +1,5 @@
-//! `Waiters`: the idle subscriptions of a history, indexed by their keys, so that a write wakes only those that it concerns.
+//! `Waiters`: the idle subscriptions of a history, indexed by their keys, so that a write wakes only those
+//! that it concerns.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

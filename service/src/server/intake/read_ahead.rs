@@ -1,9 +1,10 @@
 //! `ReadAhead`: takes the small frames of a request stream out of HTTP/2 as they arrive, and packs them.
 //!
-//! h2 charges each unread DATA frame of under 256 bytes to a budget of half the connection's window, and closes a connection that
-//! exceeds it. That happens long before flow control would hold back a client that pipelines small writes. hyper offers neither that
-//! budget, nor a way to read a frame without opening the window. So the frames wait here. If they exceed the node's budget for that,
-//! only their stream ends, and all its outcomes are known. Large frames stay in HTTP/2, where flow control limits them.
+//! h2 charges each unread DATA frame of under 256 bytes to a budget of half the connection's window, and
+//! closes a connection that exceeds it. That happens long before flow control would hold back a client that
+//! pipelines small writes. hyper offers neither that budget, nor a way to read a frame without opening the
+//! window. So the frames wait here. If they exceed the node's budget for that, only their stream ends, and
+//! all its outcomes are known. Large frames stay in HTTP/2, where flow control limits them.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -12,10 +12,12 @@ use crate::server::NodeInfo;
 /// How long the status waits for the disk. A node with a stalled disk must still be able to report that.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The supplied stores that keep their state on disk. The marker of the snapshot store holds only its identity.
+/// The supplied stores that keep their state on disk. The marker of the snapshot store holds only its
+/// identity.
 const STATE_FILES: [&str; 2] = [StoreKind::Redb.marker(), StoreKind::Fjall.marker()];
 
-/// The sizes of a node's files. All three are 0 if a file is unreadable, or the disk does not respond in time.
+/// The sizes of a node's files. All three are 0 if a file is unreadable, or the disk does not respond in
+/// time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskBytes {
     /// The log.
@@ -53,7 +55,8 @@ impl DiskBytes {
     }
 }
 
-/// What a node's directory held at its start. A witness has no state, and a custom store may keep its files anywhere.
+/// What a node's directory held at its start. A witness has no state, and a custom store may keep its files
+/// anywhere.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) struct Layout {
     has_log: bool,
@@ -102,7 +105,8 @@ async fn within_timeout<T: Send + 'static>(info: &NodeInfo, measure: fn(&NodeInf
     tokio::time::timeout(DISK_TIMEOUT, measuring).await.ok()?.ok()
 }
 
-/// The size of a file, or of all files below a directory. A missing one counts as 0: the stores delete files concurrently.
+/// The size of a file, or of all files below a directory. A missing one counts as 0: the stores delete files
+/// concurrently.
 fn tree_bytes(path: &Path) -> io::Result<u64> {
     let (mut bytes, mut pending) = (0, vec![path.to_owned()]);
     while let Some(path) = pending.pop() {

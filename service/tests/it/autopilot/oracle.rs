@@ -1,4 +1,5 @@
-//! Judges each membership change by the faults that the test has injected, not by the health that the leader reports.
+//! Judges each membership change by the faults that the test has injected, not by the health that the leader
+//! reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -114,7 +115,8 @@ impl Oracle {
         require(!removed.contains(&leader), "removed itself")?;
         let link = |id: u64| &self.links[&(id.min(leader), id.max(leader))];
 
-        // A change of health in the last moments cannot have reached the leader, so it counts in favour of the change.
+        // A change of health in the last moments cannot have reached the leader, so it counts in favour of
+        // the change.
         let is_healthy = |id: u64| match id {
             _ if id == leader => true,
             _ if promoted.contains(&id) => link(id).outage_at != Some(now),

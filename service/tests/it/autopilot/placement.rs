@@ -90,7 +90,8 @@ impl Layout {
     }
 }
 
-/// Members with the ids 1, 2, and so on. A letter is a zone, and a capital a witness; `-` has no zone. `!` marks the previous one as dead.
+/// Members with the ids 1, 2, and so on. A letter is a zone, and a capital a witness; `-` has no zone. `!`
+/// marks the previous one as dead.
 fn view(voters: &str, learners: &str, commit_zones: u32) -> View {
     let (mut view, mut id) = (View::default(), 0);
     view.commit_zones = commit_zones;

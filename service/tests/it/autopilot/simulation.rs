@@ -1,4 +1,5 @@
-//! Seeded runs under partitions, flapping links, crashes, lost disks and leader changes, with and without witnesses and zones.
+//! Seeded runs under partitions, flapping links, crashes, lost disks and leader changes, with and without
+//! witnesses and zones.
 //!
 //! `SEEDS` sets the number of seeds, and `SEED` selects a single one.
 

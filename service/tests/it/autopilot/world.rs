@@ -59,8 +59,8 @@ fn config() -> Config {
 }
 
 impl World {
-    /// One voter for each [place](Self::join_at) in `layout`. The oracle expects `target`, `STABLE_TIME` and `DEAD_TIME`, whatever
-    /// `autopilot` is set to.
+    /// One voter for each [place](Self::join_at) in `layout`. The oracle expects `target`, `STABLE_TIME` and
+    /// `DEAD_TIME`, whatever `autopilot` is set to.
     async fn start_voters(seed: u64, layout: &str, target: usize, autopilot: Autopilot) -> Self {
         let mut world = Self {
             cluster: Cluster::new(ClusterOptions { config: config(), seed, ..ClusterOptions::default() }),
@@ -190,7 +190,8 @@ impl World {
 
     /// Starts a new node, and asks the leader to add it as a learner. That may fail.
     ///
-    /// A letter for `place` is its zone, and a capital makes it a witness. `-` is a full replica without a zone, and `*` such a witness.
+    /// A letter for `place` is its zone, and a capital makes it a witness. `-` is a full replica without a
+    /// zone, and `*` such a witness.
     pub(super) async fn join_at(&mut self, place: char) -> u64 {
         let id = self.create(place).await;
         if let Some(leader) = self.leader() {
@@ -263,8 +264,8 @@ impl World {
         Ok(())
     }
 
-    /// Heals all faults, and adds nodes while fewer than `target` members are left. The cluster must then reach the target, shed its
-    /// lost members, change no further, and have every acknowledged write.
+    /// Heals all faults, and adds nodes while fewer than `target` members are left. The cluster must then
+    /// reach the target, shed its lost members, change no further, and have every acknowledged write.
     pub(super) async fn converge(&mut self, target: usize) -> Result<(), String> {
         self.set_cuts(BTreeSet::new());
         for id in 1..=self.nodes {

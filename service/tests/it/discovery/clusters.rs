@@ -1,4 +1,5 @@
-//! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or return.
+//! Several clusters at one list of addresses: after restores, recoveries, and volumes that mount late or
+//! return.
 
 mod pins;
 mod rehearsals;

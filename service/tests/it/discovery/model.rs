@@ -1,7 +1,8 @@
 //! Checks the rules of discovery in every reachable state of three addresses.
 //!
-//! Raft is reduced to the stage of the bootstrap that each log has reached. Any probe may fail, which covers partitions and nodes that
-//! are down. A crash loses the round in flight. One node at a time acts on stale responses, while the others act on fresh ones.
+//! Raft is reduced to the stage of the bootstrap that each log has reached. Any probe may fail, which covers
+//! partitions and nodes that are down. A crash loses the round in flight. One node at a time acts on stale
+//! responses, while the others act on fresh ones.
 
 #[allow(dead_code, unreachable_pub, unused_qualifications, clippy::all)]
 mod proto {

@@ -110,7 +110,8 @@ fn open_witness(dir: &Path, id: u64) -> WalLog<Types, MessagePackCodec> {
     WalLog::open(dir.join("witness/log"), &Identity::new("test", id), &options).unwrap()
 }
 
-/// Replays `witness` on `replica`, whose `failing` write fails. Then replays it again, and returns that result and the log.
+/// Replays `witness` on `replica`, whose `failing` write fails. Then replays it again, and returns that
+/// result and the log.
 async fn replay(
     replica: Stored,
     witness: Stored,
@@ -190,7 +191,8 @@ async fn witness_of_another_cluster_is_rejected_although_its_log_ids_match() {
     }
 }
 
-/// Returns the chosen node, the last index that is kept, and the witness beyond a gap. Checks that against the new log.
+/// Returns the chosen node, the last index that is kept, and the witness beyond a gap. Checks that against
+/// the new log.
 async fn recover_from(dirs: &[PathBuf]) -> Result<(u64, u64, Option<u64>), Error> {
     let (root, store) = (tempfile::tempdir().unwrap(), InMemory::<Counters>::default());
     let (new, before) = (root.path().join("new"), Vec::from_iter(dirs.iter().map(|dir| image(dir))));

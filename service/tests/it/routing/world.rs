@@ -281,7 +281,8 @@ impl World {
         }
     }
 
-    /// Whether `worker` can complete a request, and the response arrives on `socket`. A deposed leader never responds.
+    /// Whether `worker` can complete a request, and the response arrives on `socket`. A deposed leader never
+    /// responds.
     pub(super) fn completes(&self, socket: Socket, worker: u64) -> bool {
         self.responder(socket).is_some_and(|(id, _)| self.is_current(id)) && self.is_current(worker)
     }

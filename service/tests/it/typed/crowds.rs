@@ -180,7 +180,8 @@ impl Format for Values {
     }
 }
 
-/// A history with the default budget, and the entries from 1001 on. It takes them for one byte each, and so evicts none.
+/// A history with the default budget, and the entries from 1001 on. It takes them for one byte each, and so
+/// evicts none.
 fn history_of(values: impl IntoIterator<Item = Bytes>) -> Arc<History<(Bytes, u64)>> {
     let history = History::default();
     history.reset(1000);

@@ -19,7 +19,8 @@ const REQUEST: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 /// With a window of 256 KiB, HTTP/2 closes a connection on which 1,053 of them are unread.
 const REQUESTS: usize = 6000;
 
-/// Reads the first requests of the call `Slow`, and the others after a call of `Release`. Its status has the number of requests.
+/// Reads the first requests of the call `Slow`, and the others after a call of `Release`. Its status has the
+/// number of requests.
 #[derive(Clone)]
 struct Slow(Arc<Semaphore>);
 

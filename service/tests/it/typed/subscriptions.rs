@@ -161,7 +161,8 @@ async fn snapshot_is_a_gap_unless_another_endpoint_has_the_commands() {
     leader.shutdown().await;
 }
 
-/// The snapshot of the stop ends with an entry that has no command, and that no progress response has covered yet.
+/// The snapshot of the stop ends with an entry that has no command, and that no progress response has covered
+/// yet.
 #[tokio::test]
 async fn subscriber_that_has_missed_no_command_resumes_after_a_graceful_restart() {
     let (_dir, builders) = builders::<Counters>(Store::default, &addresses(1));
@@ -183,7 +184,8 @@ async fn subscriber_that_has_missed_no_command_resumes_after_a_graceful_restart(
     node.shutdown().await;
 }
 
-/// Starts the node, writes, and stops it gracefully. Returns the responses that a subscriber gets from the beginning.
+/// Starts the node, writes, and stops it gracefully. Returns the responses that a subscriber gets from the
+/// beginning.
 async fn write_and_read_history(
     builder: &NodeBuilder<Counters>,
     amount: i64,

@@ -1,7 +1,7 @@
 //! Decides when the whole database is compacted, and when flushes wait.
 //!
-//! fjall's leveled compaction considers only the sizes of its levels. It leaves hundreds of megabytes of overwritten rows in a small
-//! database, and never rewrites the last level because rows in it were deleted.
+//! fjall's leveled compaction considers only the sizes of its levels. It leaves hundreds of megabytes of
+//! overwritten rows in a small database, and never rewrites the last level because rows in it were deleted.
 
 /// Up to this size, a full compaction takes no longer than a leveled one can.
 const SMALL_DATABASE_BYTES_MAX: u64 = 1 << 30;

@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use openconsensus_store_common::invalid_data;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// A table file ends with a magic number, two tags, and the checksum, offset and length of its table of contents.
+/// A table file ends with a magic number, two tags, and the checksum, offset and length of its table of
+/// contents.
 const TRAILER_BYTES: usize = 6 + 16 + 8 + 8;
 /// A table of contents names about seven sections.
 const CONTENTS_BYTES_MAX: u64 = 4096;
 
-/// Verifies the current manifest of a keyspace, and the table of contents of each file that it names. Other files may be unfinished.
+/// Verifies the current manifest of a keyspace, and the table of contents of each file that it names. Other
+/// files may be unfinished.
 pub(super) fn keyspace(path: &Path) -> io::Result<()> {
     let ids = table_ids(&manifest(path)?)?;
     ids.iter().try_for_each(|id| table(&path.join("tables").join(id.to_string())))
@@ -29,8 +31,8 @@ pub(super) fn read_required(path: &Path) -> io::Result<Vec<u8>> {
     required(path, fs::read(path))
 }
 
-/// fjall stores the checksum of a manifest, but does not verify it. It would delete the files that a corrupt one omits, and begin an
-/// empty tree if `current` is missing.
+/// fjall stores the checksum of a manifest, but does not verify it. It would delete the files that a corrupt
+/// one omits, and begin an empty tree if `current` is missing.
 fn manifest(keyspace: &Path) -> io::Result<PathBuf> {
     let path = keyspace.join("current");
     let current = read_required(&path)?;
@@ -65,8 +67,9 @@ fn table_ids(manifest: &Path) -> io::Result<Vec<u64>> {
     Ok(ids)
 }
 
-/// fjall allocates for the count in a table of contents before it verifies the checksum, and a failed allocation aborts the process.
-/// Every other length in the file is under a checksum that fjall verifies first.
+/// fjall allocates for the count in a table of contents before it verifies the checksum, and a failed
+/// allocation aborts the process. Every other length in the file is under a checksum that fjall verifies
+/// first.
 fn table(path: &Path) -> io::Result<()> {
     let corrupt = || invalid_data(format!("the table of contents of {} is corrupt", path.display()));
     let file = &mut required(path, File::open(path))?;

@@ -1,6 +1,7 @@
 //! Reads one version of the tree: the table files that it had at one moment.
 //!
-//! A snapshot of fjall holds every later version too, and keeps compaction from dropping the rows that were overwritten since.
+//! A snapshot of fjall holds every later version too, and keeps compaction from dropping the rows that were
+//! overwritten since.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Fsyncs table files in parts while the tree writes them.
 //!
-//! The tree fsyncs a file only when it is complete. The fsyncs of the log, and so all writes, would then wait for
-//! the disk to take the whole file.
+//! The tree fsyncs a file only when it is complete. The fsyncs of the log, and so all writes, would then wait
+//! for the disk to take the whole file.
 
 use std::fs::{self, File};
 use std::io;
@@ -41,8 +41,8 @@ pub(super) struct TableWriteback {
 impl TableWriteback {
     /// Counts a written row, and may wait for the fsync of an earlier part.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
-        // Linux reports a failed write to every open file, and so to the tree's own fsync too. Other systems may
-        // report it only once.
+        // Linux reports a failed write to every open file, and so to the tree's own fsync too. Other systems
+        // may report it only once.
         if cfg!(target_os = "linux") {
             let fsync = || {
                 let files = self.files.clone();

@@ -1,4 +1,5 @@
-//! Lets a closing state machine end its snapshot builds and digests, whose views would keep the directory locked.
+//! Lets a closing state machine end its snapshot builds and digests, whose views would keep the directory
+//! locked.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

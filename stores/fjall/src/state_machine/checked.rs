@@ -30,7 +30,8 @@ pub(crate) struct Checked<C: SendConfig> {
 }
 
 impl<C: SendConfig> Checked<C> {
-    /// Checks format, owner, manifests, tables, sessions and the current snapshot. Creates the state if there is none.
+    /// Checks format, owner, manifests, tables, sessions and the current snapshot. Creates the state if there
+    /// is none.
     pub(crate) fn open(
         path: &Path,
         snapshots: &Path,

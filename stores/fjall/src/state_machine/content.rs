@@ -1,4 +1,5 @@
-//! Converts between stored rows and what they hold: the applied state, the sessions, and the content of a snapshot.
+//! Converts between stored rows and what they hold: the applied state, the sessions, and the content of a
+//! snapshot.
 
 use std::io::{self, Read, Write};
 

@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-/// Measuring reads the whole state. It is due once the applied entries are as large as the database, so its cost
-/// for each write does not grow with the state.
+/// Measuring reads the whole state. It is due once the applied entries are as large as the database, so its
+/// cost for each write does not grow with the state.
 #[derive(Default)]
 pub(super) struct SizeCheck {
     applied_bytes: u64,

@@ -88,7 +88,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         self.tree.layers().stored.database.check_files()
     }
 
-    /// After an error, the buffer has part of the batch. No view includes that version, and a failed worker never flushes.
+    /// After an error, the buffer has part of the batch. No view includes that version, and a failed worker
+    /// never flushes.
     pub(super) fn apply(&mut self, batch: &ApplyBatch<C>) -> io::Result<Vec<C::Response>> {
         let Some(first) = batch.entries().first() else { return Ok(Vec::new()) };
         let before = self.applied.last_applied;
@@ -254,7 +255,8 @@ impl<C: SendConfig, A: Application<C>> Backend<C> for State<C, A> {
         Ok(layers)
     }
 
-    /// The node purges the log up to the snapshot, so a crash must not roll the state back to an earlier entry.
+    /// The node purges the log up to the snapshot, so a crash must not roll the state back to an earlier
+    /// entry.
     fn before_publish(&mut self, last: LogId) -> Result<(), Failure> {
         if self.tree.durable() < last.index {
             self.finish_flush().map_err(Failure::Fatal)?;

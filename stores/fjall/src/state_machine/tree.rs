@@ -55,7 +55,8 @@ impl Tree {
         self.flush.as_ref().map(|(thread, _)| thread.is_finished())
     }
 
-    /// Waits for the previous flush, and begins to flush the active buffer. `applied` is the row of its last entry, `index`.
+    /// Waits for the previous flush, and begins to flush the active buffer. `applied` is the row of its last
+    /// entry, `index`.
     pub(super) fn begin_flush(&mut self, applied: Change, index: Index) -> io::Result<()> {
         self.finish_flush()?;
         if index <= self.durable {
@@ -86,8 +87,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees the space of deleted rows, if the database far exceeds `state_bytes`: the size of a snapshot of its rows. No cheaper
-    /// measure sees how large the deleted or overwritten rows were.
+    /// Frees the space of deleted rows, if the database far exceeds `state_bytes`: the size of a snapshot of
+    /// its rows. No cheaper measure sees how large the deleted or overwritten rows were.
     pub(super) fn shrink_to(&self, state_bytes: u64) {
         self.shrinker()(state_bytes);
     }

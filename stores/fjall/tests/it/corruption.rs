@@ -90,8 +90,8 @@ fn a_flipped_bit_in_the_manifest_is_detected() {
     }
 }
 
-/// Flips the top bit of each of the last `bytes` bytes of every file. In a length field, that bit causes the largest
-/// allocation.
+/// Flips the top bit of each of the last `bytes` bytes of every file. In a length field, that bit causes the
+/// largest allocation.
 fn flip_each_byte(bytes: usize) {
     let (dir, expected) = written(10);
     let mut detected = 0;

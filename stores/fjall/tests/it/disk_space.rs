@@ -14,7 +14,8 @@ const ROWS: u64 = 25;
 const VALUE_BYTES: usize = 10_000;
 const STATE_BYTES: u64 = ROWS * VALUE_BYTES as u64;
 
-/// The total size of the files, which may be created and deleted concurrently. Skips fjall's journal, which is sparse.
+/// The total size of the files, which may be created and deleted concurrently. Skips fjall's journal, which
+/// is sparse.
 fn bytes_in(dir: &Path) -> u64 {
     let paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     let bytes = |path: &Path| match path.metadata() {

@@ -1,4 +1,5 @@
-//! A process is killed while it creates a state, applies, flushes, compacts, builds snapshots and installs them.
+//! A process is killed while it creates a state, applies, flushes, compacts, builds snapshots and installs
+//! them.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

@@ -19,8 +19,8 @@ fn stage(dir: &Path) {
         .unwrap();
 }
 
-/// Performs `steps` steps, and checks that no node starts on an interrupted swap. Returns whether the swap finished
-/// earlier.
+/// Performs `steps` steps, and checks that no node starts on an interrupted swap. Returns whether the swap
+/// finished earlier.
 fn crash_after(swap: &Swap, steps: usize, dir: &Path, identity: &Identity) -> bool {
     let is_finished = !(0..steps).all(|_| swap.step().unwrap());
     assert_eq!(is_interrupted(dir), !dir.join(STATE).is_file());

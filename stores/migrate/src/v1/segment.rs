@@ -7,7 +7,8 @@
 //!         frame version 1 (1), zeros (6), body, zeros up to a multiple of 8
 //! ```
 //!
-//! A frame's checksum also covers the log id and the segment number, so stale frames of a recycled segment fail it.
+//! A frame's checksum also covers the log id and the segment number, so stale frames of a recycled segment
+//! fail it.
 
 use std::io;
 use std::path::Path;

@@ -80,7 +80,8 @@ impl Wal {
             ensure(is_ours, "it belongs to another log than the previous segment").at(&path)?;
             segment_bytes = segment.configured_bytes;
             let offset = replay.segment(number, &segment).at(&path)?;
-            // A crash tears only the last write. A later write proves that this one was fsynced, so it is corrupt.
+            // A crash tears only the last write. A later write proves that this one was fsynced, so it is
+            // corrupt.
             if segment.proves_synced(offset, replay.next) {
                 let (number, offset) = replay.end;
                 let what = format!("the frame after offset {offset} was synced and cannot be read");

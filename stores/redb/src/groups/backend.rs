@@ -72,13 +72,15 @@ impl<C: SendConfig> Backend<C> for RedbBackend<C> {
         record: Record,
     ) -> io::Result<()> {
         self.0.run(move |states| states.remove_snapshots(group)).await?;
-        // If a crash undoes this, the removal is repeated. Creating the group's next node makes it durable first.
+        // If a crash undoes this, the removal is repeated. Creating the group's next node makes it durable
+        // first.
         self.0.states.write(0, move |transaction| put_record(transaction, group, &record)).await
     }
 }
 
 impl<C: SendConfig> RedbBackend<C> {
-    /// Deletes the snapshots of a group before its removal is durable, and returns the space that deleting its state needs.
+    /// Deletes the snapshots of a group before its removal is durable, and returns the space that deleting
+    /// its state needs.
     ///
     /// If a crash undoes the removal, the node builds a new snapshot: its state has all that the old one had.
     async fn free_space_for_removal(&self, group: GroupId) -> io::Result<u64> {

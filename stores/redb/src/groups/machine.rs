@@ -47,14 +47,16 @@ impl<C: SendConfig> GroupStateMachine<C> {
         self.store.states.reader(&self.replica)
     }
 
-    /// Gives an empty state the content of another store: the tables that `fill` writes, the rows of its `sessions`, and its `applied`
-    /// state. It also builds a snapshot, and is atomic and durable. The caller copies the log and the hard state.
+    /// Gives an empty state the content of another store: the tables that `fill` writes, the rows of its
+    /// `sessions`, and its `applied` state. It also builds a snapshot, and is atomic and durable. The caller
+    /// copies the log and the hard state.
     ///
     /// `fill` runs in one transaction, delays the other groups meanwhile, and may be called more than once.
     ///
     /// # Errors
     ///
-    /// The state is not empty, `applied` is, `fill` fails, the sessions have another codec, or the disk fails.
+    /// The state is not empty, `applied` is, `fill` fails, the sessions have another codec, or the disk
+    /// fails.
     pub async fn import(
         &mut self,
         applied: AppliedState<C>,

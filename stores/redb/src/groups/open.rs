@@ -113,7 +113,8 @@ impl<C: SendConfig> Checked<C> {
         Ok((Self { verified, dir: dir.into(), path, codec, tables, changes, groups }, registry, ids))
     }
 
-    /// A mismatch in one group means that the log or the database is an older copy, so it rejects the whole host.
+    /// A mismatch in one group means that the log or the database is an older copy, so it rejects the whole
+    /// host.
     fn check_logs(&self, log_dir: &Path, logs: &BTreeMap<GroupId, LogState<C>>) -> Result<(), OpenError> {
         let empty = LogState::default();
         self.groups.iter().try_for_each(|(group, opened)| {

@@ -27,14 +27,16 @@ impl GroupsOptions {
         self
     }
 
-    /// Sets the limits of the database. They cover all groups together, except for [`snapshots_kept`](Options::snapshots_kept).
+    /// Sets the limits of the database. They cover all groups together, except for
+    /// [`snapshots_kept`](Options::snapshots_kept).
     #[must_use]
     pub fn state(mut self, state: Options) -> Self {
         self.state = state;
         self
     }
 
-    /// Sets how many snapshots are built or installed at once; the others wait. Each buffers about 1 MiB. 0 means 1; the default is 4.
+    /// Sets how many snapshots are built or installed at once; the others wait. Each buffers about 1 MiB. 0
+    /// means 1; the default is 4.
     #[must_use]
     pub fn snapshot_threads(mut self, threads: usize) -> Self {
         self.snapshot_threads = threads.max(1);

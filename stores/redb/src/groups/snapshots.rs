@@ -73,7 +73,8 @@ impl<'a, C: SendConfig> Snapshots<'a, C> {
         })
     }
 
-    /// Opening and removing the group wait for this lock, so a cancelled operation cannot affect its next state machine.
+    /// Opening and removing the group wait for this lock, so a cancelled operation cannot affect its next
+    /// state machine.
     fn lock(&self) -> io::Result<MutexGuard<'a, ()>> {
         let locked = lock(&self.replica.snapshots);
         self.check_wanted().map(|()| locked)

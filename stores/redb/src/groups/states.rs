@@ -28,7 +28,8 @@ use crate::verified::Integrity;
 
 pub(super) const SNAPSHOTS: &str = "snapshots";
 
-/// Each write is queued at once, and its future resolves after the commit. A write that fails has no effect, unless `fault` is set.
+/// Each write is queued at once, and its future resolves after the commit. A write that fails has no effect,
+/// unless `fault` is set.
 pub(super) struct States<C: SendConfig> {
     pub(super) writer: GroupCommit<Writer<C>>,
     pub(super) database: Arc<Database>,
@@ -112,7 +113,8 @@ impl<C: SendConfig> States<C> {
         // A custom backend has no file.
         let file_bytes =
             self.dir.join(StoreKind::RedbGroups.marker()).metadata().map_or(0, |file| file.len());
-        // Twice what redb needs: 8 bytes to list a freed page, and 2 bits of allocator state for each 4 KiB of the file.
+        // Twice what redb needs: 8 bytes to list a freed page, and 2 bits of allocator state for each 4 KiB
+        // of the file.
         Ok(16 * pages + file_bytes / 8192 + SYNC_BYTES)
     }
 

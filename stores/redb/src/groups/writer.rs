@@ -89,7 +89,8 @@ impl<C: SendConfig> Committer for Writer<C> {
             self.unsynced.clear();
             return true;
         }
-        // A write that runs out of space would stop all groups. Batches need no fsync, because the log has them.
+        // A write that runs out of space would stop all groups. Batches need no fsync, because the log has
+        // them.
         for job in jobs.extract_if(.., |job| job.is_durable()) {
             let what = format!("{}: too little free disk space for an fsync", self.path.display());
             let _ = job.respond.send(Err(io::Error::new(io::ErrorKind::StorageFull, what)));
@@ -123,8 +124,8 @@ impl<C: SendConfig> Committer for Writer<C> {
 
     fn finish(&mut self, jobs: Vec<Job<C>>, committed: io::Result<()>) {
         if let Err(error) = committed {
-            // The job that hit the disk error has the cause. Afterwards redb only reports that an earlier operation
-            // failed.
+            // The job that hit the disk error has the cause. Afterwards redb only reports that an earlier
+            // operation failed.
             let cause = jobs.iter().find_map(|job| job.outcome.as_ref().err()?.raw_os_error());
             let error = cause.map_or(error, io::Error::from_raw_os_error);
             self.fault.set(&io::Error::new(error.kind(), format!("{}: {error}", self.path.display())));

@@ -31,8 +31,8 @@ const SWEEP_ENTRIES_MAX: u64 = 4096;
 /// The idle time after which the last write is [sealed](LogFile::seal).
 const SEAL_AFTER: Duration = Duration::from_secs(1);
 
-/// The bounds of the log. They are stored in the same transaction as the entries, so that recovery detects entries that
-/// are missing at either end.
+/// The bounds of the log. They are stored in the same transaction as the entries, so that recovery detects
+/// entries that are missing at either end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursors {
     /// The highest commit index passed to an append.
@@ -217,8 +217,8 @@ impl<C: SendConfig> LogFile<C> {
         self.commit(transaction, Cursors { last, ..self.cursors }, self.unswept)
     }
 
-    /// Records the new start of the log, and deletes a bounded number of rows. Readers and recovery ignore the
-    /// remaining purged rows, which later appends and idle steps delete.
+    /// Records the new start of the log, and deletes a bounded number of rows. Readers and recovery ignore
+    /// the remaining purged rows, which later appends and idle steps delete.
     pub(super) fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let Cursors { purged, last, .. } = self.cursors;
         if upto.index <= purged.index {
@@ -236,9 +236,9 @@ impl<C: SendConfig> LogFile<C> {
 
     /// Adds a two-phase commit, so that corruption of the last write is detected.
     ///
-    /// After a crash, redb rolls back a last one-phase commit that fails its checksums, because it may be torn. A
-    /// two-phase commit cannot be torn, so redb reports a bad page in it, or in any earlier commit, as corruption. It
-    /// costs an extra fsync, so the log seals only when idle.
+    /// After a crash, redb rolls back a last one-phase commit that fails its checksums, because it may be
+    /// torn. A two-phase commit cannot be torn, so redb reports a bad page in it, or in any earlier commit,
+    /// as corruption. It costs an extra fsync, so the log seals only when idle.
     fn seal(&mut self) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(io_error)?;
         transaction.set_two_phase_commit(true);
@@ -321,8 +321,8 @@ fn sweep(
     Ok((upto < purged.index).then_some(upto + 1))
 }
 
-/// Checks that the entries are contiguous, match the cursors, decode, and have non-decreasing terms. Returns the first
-/// purged entry that is still stored.
+/// Checks that the entries are contiguous, match the cursors, decode, and have non-decreasing terms. Returns
+/// the first purged entry that is still stored.
 fn check<C: SendConfig>(
     transaction: &ReadTransaction,
     codec: &Codec<C>,

@@ -36,7 +36,8 @@ pub(crate) struct CheckedState<C: SendConfig, A> {
 }
 
 impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
-    /// Checks pages, format, owner, tables, sessions and the current snapshot. Creates the database if there is none.
+    /// Checks pages, format, owner, tables, sessions and the current snapshot. Creates the database if there
+    /// is none.
     pub(crate) fn open(
         location: Location,
         snapshots: &Path,
@@ -81,7 +82,8 @@ impl<C: SendConfig, A: Application<C>> CheckedState<C, A> {
         })
     }
 
-    /// A corrupt or missing snapshot is only logged: the state contains all that it covers, so the node builds another.
+    /// A corrupt or missing snapshot is only logged: the state contains all that it covers, so the node
+    /// builds another.
     fn check_snapshot(&self, about: About<'_>) -> Result<(), OpenError> {
         self.opened.check_snapshot(about, &self.folder, self.codec)
     }

@@ -14,8 +14,8 @@ use crate::scope::Scope;
 
 use super::encodings::{snapshot_remedy, snapshot_types};
 
-/// An install writes about this much in one transaction. redb then computes the checksums of the pages while they
-/// are in its cache, and the batches of other groups run in between.
+/// An install writes about this much in one transaction. redb then computes the checksums of the pages while
+/// they are in its cache, and the batches of other groups run in between.
 const BATCH_BYTES: u64 = 1 << 20;
 /// The memory overhead of one pair.
 const PAIR_BYTES: u64 = 64;
@@ -54,8 +54,8 @@ pub(crate) fn digest(
     Ok(digest.finish())
 }
 
-/// Reads the content of a snapshot in batches. Passes each to `write`, with the position of its table in `tables`
-/// and its size. An empty table in the snapshot need not be declared.
+/// Reads the content of a snapshot in batches. Passes each to `write`, with the position of its table in
+/// `tables` and its size. An empty table in the snapshot need not be declared.
 pub(crate) fn read_batches(
     tables: &[StateTable],
     input: impl Read,

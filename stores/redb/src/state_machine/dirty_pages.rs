@@ -1,14 +1,14 @@
 //! Estimates the dirty pages of a state, so that each durable commit stays short.
 //!
-//! redb does not tell how many pages are dirty. An upper bound follows from the entries, but overwrites of the
-//! same rows stay far below it. So each commit measures which part of the bound it really wrote.
+//! redb does not tell how many pages are dirty. An upper bound follows from the entries, but overwrites of
+//! the same rows stay far below it. So each commit measures which part of the bound it really wrote.
 
-/// A commit is due at this size. `apply` waits while it writes its pages, and its fsync delays those of the log.
-/// A smaller one would write shared pages more often.
+/// A commit is due at this size. `apply` waits while it writes its pages, and its fsync delays those of the
+/// log. A smaller one would write shared pages more often.
 const COMMIT_BYTES: u64 = 16 << 20;
 
-/// The estimate differs from the bound by at most this factor. If the load changes, one commit can be this many
-/// times too large.
+/// The estimate differs from the bound by at most this factor. If the load changes, one commit can be this
+/// many times too large.
 const ERROR_MAX: u64 = 16;
 
 #[derive(Debug)]
@@ -27,7 +27,8 @@ impl DirtyPages {
         self.bound_max <= bound
     }
 
-    /// Learns from a durable commit of entries that had this `bound`, and for which `written` bytes were written.
+    /// Learns from a durable commit of entries that had this `bound`, and for which `written` bytes were
+    /// written.
     pub(super) fn on_commit(&mut self, bound: u64, written: u64) {
         // The fixed part of a small commit says nothing about the entries.
         if self.is_due(bound) || COMMIT_BYTES <= written && 0 < bound {

@@ -1,8 +1,9 @@
 //! Tells the tables that redb 4 encoded from those that redb 5 did.
 //!
-//! redb 5 changed the encoding of `Option` of `&str`, `String`, `bool` and `char`. It rejects an old table that names such a
-//! type, but cannot see one inside the application's own `Value`, and would misread it. So databases and snapshots mark each
-//! table of an own type that redb 5 encoded. An unmarked one needs [`StateTable::with_legacy_encoding`].
+//! redb 5 changed the encoding of `Option` of `&str`, `String`, `bool` and `char`. It rejects an old table
+//! that names such a type, but cannot see one inside the application's own `Value`, and would misread it. So
+//! databases and snapshots mark each table of an own type that redb 5 encoded. An unmarked one needs
+//! [`StateTable::with_legacy_encoding`].
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::application::{Encoding, StateTable};
 use crate::error::{About, AboutRedb, OpenError};
 use crate::scope::Scope;
 
-/// The names of the marked tables. It is absent if there are none. Programs on redb 4 reject a database with rows in it.
+/// The names of the marked tables. It is absent if there are none. Programs on redb 4 reject a database with
+/// rows in it.
 pub(super) const MARKS: TableDefinition<'_, &str, ()> = TableDefinition::new("openconsensus.redb5");
 
 /// The mark in a snapshot, before the name of a table's value type.
@@ -78,7 +80,8 @@ impl Marks {
     }
 }
 
-/// The error for a table that cannot be opened. It names the remedy if only the encoding of an `Option` differs.
+/// The error for a table that cannot be opened. It names the remedy if only the encoding of an `Option`
+/// differs.
 pub(super) fn explain(error: TableError, about: About<'_>) -> OpenError {
     match &error {
         TableError::TableTypeMismatch(types)

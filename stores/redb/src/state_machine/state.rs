@@ -41,10 +41,11 @@ pub(super) struct State<C: SendConfig, A> {
     background: Arc<Background>,
     integrity: Integrity,
     codec: &'static Codec<C>,
-    /// Batches share one transaction until a reader needs them. Pages that they change repeatedly are then copied once,
-    /// and the fixed cost of a commit is paid once.
+    /// Batches share one transaction until a reader needs them. Pages that they change repeatedly are then
+    /// copied once, and the fixed cost of a commit is paid once.
     pending: Option<WriteTransaction>,
-    /// The session rows that `pending` changes. Most change with every batch, so they are only written at the commit.
+    /// The session rows that `pending` changes. Most change with every batch, so they are only written at the
+    /// commit.
     session_rows: BTreeMap<[u8; 24], Option<Vec<u8>>>,
     has_uncommitted: Arc<AtomicBool>,
     application: A,
@@ -95,8 +96,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         &self.database
     }
 
-    /// Whether an applied batch is uncommitted. A client that has the response to an entry, and then reads `false`
-    /// here, sees that entry in a new read transaction.
+    /// Whether an applied batch is uncommitted. A client that has the response to an entry, and then reads
+    /// `false` here, sees that entry in a new read transaction.
     pub(super) fn has_uncommitted(&self) -> &Arc<AtomicBool> {
         &self.has_uncommitted
     }
@@ -108,7 +109,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
             return Err(misuse(format!("entry {first} cannot be applied after entry {before}")));
         }
         self.integrity.check_file()?;
-        // An error below rolls back all uncommitted batches. The node applies them again from the log after a restart.
+        // An error below rolls back all uncommitted batches. The node applies them again from the log after a
+        // restart.
         let transaction = match self.pending.take() {
             Some(transaction) => transaction,
             None => begin_volatile(&self.database)?,
@@ -156,8 +158,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(with_row_digest(sessions, self.application.row_digest()))
     }
 
-    /// Commits the pending batches without an fsync, so that readers see them. An error loses them, so it must fail the
-    /// store.
+    /// Commits the pending batches without an fsync, so that readers see them. An error loses them, so it
+    /// must fail the store.
     pub(super) fn commit_pending(&mut self) -> io::Result<()> {
         match self.pending.take() {
             Some(transaction) => self.commit_applied(transaction),
@@ -173,8 +175,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(())
     }
 
-    /// Fsyncs the state if the disk has space. Otherwise the fsync can wait, because the log has every entry, while a
-    /// write that runs out of space would fail the store.
+    /// Fsyncs the state if the disk has space. Otherwise the fsync can wait, because the log has every entry,
+    /// while a write that runs out of space would fail the store.
     fn sync_if_space(&mut self) -> io::Result<()> {
         if self.unsynced.has_space(self.snapshots.folder()) { self.sync() } else { Ok(()) }
     }
@@ -192,8 +194,8 @@ impl<C: SendConfig, A: Application<C>> State<C, A> {
         Ok(())
     }
 
-    /// Begins a transaction whose commit also makes all earlier ones durable. It commits the pending batches first,
-    /// because the caller may abort the new transaction.
+    /// Begins a transaction whose commit also makes all earlier ones durable. It commits the pending batches
+    /// first, because the caller may abort the new transaction.
     fn begin_durable(&mut self) -> io::Result<WriteTransaction> {
         self.commit_pending()?;
         let mut transaction = self.database.begin_write().map_err(io_error)?;

@@ -47,7 +47,8 @@ pub(crate) struct TableChanges {
 }
 
 impl TableChanges {
-    /// Rejects a table of other types or another encoding, and an undeclared table that has rows: snapshots would omit them.
+    /// Rejects a table of other types or another encoding, and an undeclared table that has rows: snapshots
+    /// would omit them.
     pub(crate) fn plan(
         transaction: &ReadTransaction,
         scopes: &[Scope],
@@ -85,7 +86,8 @@ impl TableChanges {
         Ok(changes)
     }
 
-    /// Creates the missing tables. Deletes the undeclared ones, so that a later version can declare them with other types.
+    /// Creates the missing tables. Deletes the undeclared ones, so that a later version can declare them with
+    /// other types.
     pub(crate) fn apply(self, database: &Database, tables: &[StateTable]) -> Result<(), redb::Error> {
         if self.undeclared.is_empty() && self.incomplete.is_empty() && self.marks.is_none() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Tracks the entries applied since the last fsync, and decides when to fsync and whether the disk has space for it.
+//! Tracks the entries applied since the last fsync, and decides when to fsync and whether the disk has space
+//! for it.
 
 use std::path::{Path, PathBuf};
 
@@ -18,13 +19,14 @@ pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 /// Free space is not checked until an fsync would write this much.
 const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
-/// An upper bound on the disk space for the tables of a snapshot of `size_bytes`. Values slightly larger than half a
-/// page or a whole page take twice their size; small values have little overhead.
+/// An upper bound on the disk space for the tables of a snapshot of `size_bytes`. Values slightly larger than
+/// half a page or a whole page take twice their size; small values have little overhead.
 pub(crate) fn tables_bytes_max(size_bytes: u64) -> u64 {
     size_bytes.saturating_mul(2).saturating_add(size_bytes / 8)
 }
 
-/// The entries applied since the last fsync. Their pages are in memory, and take their disk space all at once.
+/// The entries applied since the last fsync. Their pages are in memory, and take their disk space all at
+/// once.
 #[derive(Debug)]
 pub(crate) struct Unsynced {
     /// The file of the state.
@@ -66,10 +68,11 @@ impl Unsynced {
         self.entries == 0
     }
 
-    /// Estimates the disk space that an fsync takes. It mostly fills holes in the sparse file, and barely grows it.
+    /// Estimates the disk space that an fsync takes. It mostly fills holes in the sparse file, and barely
+    /// grows it.
     ///
-    /// Example: 40 entries wrote 256 KiB each to one key, which could take 21 MiB. But the file is 8 MiB long and has 6
-    /// MiB allocated, so the fsync takes 2 MiB, plus at most 1 MiB of growth.
+    /// Example: 40 entries wrote 256 KiB each to one key, which could take 21 MiB. But the file is 8 MiB long
+    /// and has 6 MiB allocated, so the fsync takes 2 MiB, plus at most 1 MiB of growth.
     pub(crate) fn space_bytes(&self) -> u64 {
         let holes = room::hole_bytes(&self.path).unwrap_or(u64::MAX);
         self.written_bytes().min(holes.saturating_add(SYNC_BYTES))
@@ -80,8 +83,8 @@ impl Unsynced {
         tables_bytes_max(self.bytes).saturating_add(PAGES_PER_ENTRY_BYTES * self.entries)
     }
 
-    /// Whether an fsync is due. On a nearly full disk it is due sooner, so that other writers see the true free space.
-    /// `free_bytes` is called only occasionally.
+    /// Whether an fsync is due. On a nearly full disk it is due sooner, so that other writers see the true
+    /// free space. `free_bytes` is called only occasionally.
     pub(crate) fn is_due(&mut self, options: &Options, free_bytes: impl FnOnce() -> u64) -> bool {
         if options.state_sync_entries_max <= self.entries || options.state_sync_bytes_max <= self.bytes {
             return true;
@@ -116,7 +119,8 @@ mod tests {
         Unsynced::new(Path::new("no such file"))
     }
 
-    /// Dirty pages in memory do not count as used disk space, so they could otherwise outgrow the free space unnoticed.
+    /// Dirty pages in memory do not count as used disk space, so they could otherwise outgrow the free space
+    /// unnoticed.
     #[test]
     fn fsync_is_due_sooner_on_nearly_full_disk() {
         let options = Options::default();
@@ -130,8 +134,8 @@ mod tests {
         assert!(!small.is_due(&options, || panic!("free space was checked for a small write")));
     }
 
-    /// If overwrites counted as new pages, a nearly full disk would never have space for the snapshot that lets the
-    /// node purge its log.
+    /// If overwrites counted as new pages, a nearly full disk would never have space for the snapshot that
+    /// lets the node purge its log.
     #[test]
     #[cfg(unix)]
     fn overwrites_need_only_the_holes_of_the_file() {

@@ -2,7 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// redb reads and writes aligned multiples of this size, except for the file header, whose commit slots it verifies itself.
+/// redb reads and writes aligned multiples of this size, except for the file header, whose commit slots it
+/// verifies itself.
 const PAGE_BYTES: u64 = 4096;
 
 /// Indexed by page number. A page has no checksum until it is first read or written.
@@ -17,7 +18,8 @@ impl Checksums {
         }
     }
 
-    /// Verifies a read, and records the pages that are read for the first time. The error is the offset of a page that has changed.
+    /// Verifies a read, and records the pages that are read for the first time. The error is the offset of a
+    /// page that has changed.
     pub(super) fn verify(&self, offset: u64, data: &[u8]) -> Result<(), u64> {
         for (page, checksum) in pages(offset, data) {
             if let Some(found) = checksum

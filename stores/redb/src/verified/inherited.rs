@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use openconsensus_store_common::sync_and_evict_file;
 use redb::StorageBackend;
 
-/// The offset of the flags in redb's header, and the flag of a two-phase commit. Both are part of redb's file format.
+/// The offset of the flags in redb's header, and the flag of a two-phase commit. Both are part of redb's file
+/// format.
 const FLAGS: u64 = 9;
 const TWO_PHASE_COMMIT: u8 = 4;
 
@@ -18,11 +19,11 @@ pub(super) struct Inherited {
 }
 
 impl Inherited {
-    /// Keeps recovery from accepting a commit whose pages are only in the page cache. Call it under the file's lock,
-    /// before redb reads from `backend`.
+    /// Keeps recovery from accepting a commit whose pages are only in the page cache. Call it under the
+    /// file's lock, before redb reads from `backend`.
     ///
-    /// The header names a two-phase commit only after an fsync of its pages has succeeded, and opening writes the
-    /// header again. Such a file keeps its cache. That includes every file that was closed cleanly.
+    /// The header names a two-phase commit only after an fsync of its pages has succeeded, and opening writes
+    /// the header again. Such a file keeps its cache. That includes every file that was closed cleanly.
     pub(super) fn evict_if_in_doubt(&self, backend: &dyn StorageBackend) -> io::Result<()> {
         let mut flags = [0];
         if FLAGS < backend.len()? {

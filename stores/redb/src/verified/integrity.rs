@@ -11,13 +11,14 @@ use crate::error::invalid_data;
 type Callback = Box<dyn FnOnce(io::Error) + Send>;
 type Fault = (io::ErrorKind, String);
 
-/// Reports whether a read of a [`VerifiedDatabase`](crate::VerifiedDatabase) has found a corrupt page. Cheap to clone.
+/// Reports whether a read of a [`VerifiedDatabase`](crate::VerifiedDatabase) has found a corrupt page. Cheap
+/// to clone.
 ///
-/// That read fails with [`InvalidData`](io::ErrorKind::InvalidData). redb then fails all further disk access with `PreviousIo`; this
-/// handle keeps the cause.
+/// That read fails with [`InvalidData`](io::ErrorKind::InvalidData). redb then fails all further disk access
+/// with `PreviousIo`; this handle keeps the cause.
 ///
-/// It also reports, as [`NotFound`](io::ErrorKind::NotFound), that the file of an accepted database was deleted, moved or replaced. That
-/// is checked every second and after each fsync, which then fails.
+/// It also reports, as [`NotFound`](io::ErrorKind::NotFound), that the file of an accepted database was
+/// deleted, moved or replaced. That is checked every second and after each fsync, which then fails.
 #[derive(Clone)]
 pub struct Integrity(Arc<Shared>);
 
@@ -53,8 +54,8 @@ impl Integrity {
         self.0.fault.get().map_or(Ok(()), |fault| Err(to_error(fault)))
     }
 
-    /// Calls `callback` as soon as [`check`](Self::check) would fail. The callback may run inside a read or an fsync, so it must neither
-    /// block nor use the database.
+    /// Calls `callback` as soon as [`check`](Self::check) would fail. The callback may run inside a read or
+    /// an fsync, so it must neither block nor use the database.
     pub fn on_corruption(&self, callback: impl FnOnce(io::Error) + Send + 'static) {
         self.0.callbacks.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(callback));
         self.notify();

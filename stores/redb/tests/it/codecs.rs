@@ -1,5 +1,5 @@
-//! The chosen codec is used everywhere: log, state, sessions, snapshots and tools. The test types are ones that
-//! postcard cannot decode.
+//! The chosen codec is used everywhere: log, state, sessions, snapshots and tools. The test types are ones
+//! that postcard cannot decode.
 
 use std::io;
 use std::path::Path;

@@ -68,7 +68,8 @@ pub(crate) fn assert_corrupt(error: &io::Error) {
     assert!(text.contains("is corrupt") && text.contains("replace the node"), "{text}");
 }
 
-/// Flips a bit under a running store: once in a page that it wrote, once in a page that it found when it opened.
+/// Flips a bit under a running store: once in a page that it wrote, once in a page that it found when it
+/// opened.
 fn assert_detected_by(action: impl Fn(&mut KvState) -> io::Result<()>) {
     for is_reopened in [false, true] {
         let dir = tempfile::tempdir().unwrap();

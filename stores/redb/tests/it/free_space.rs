@@ -34,7 +34,8 @@ fn temporary_files(dir: &Path) -> usize {
     files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|kind| kind == "tmp")).count()
 }
 
-/// A lack of space must not fail the follower. It would restart, and the leader would send the whole snapshot again.
+/// A lack of space must not fail the follower. It would restart, and the leader would send the whole snapshot
+/// again.
 #[test]
 fn install_without_space_fails_and_the_store_continues() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -102,8 +103,8 @@ fn fsync_is_deferred_while_the_disk_is_full() {
     }
 }
 
-/// An install requires free space of 2.125 times the snapshot size for its tables. redb must stay within that for any
-/// value size.
+/// An install requires free space of 2.125 times the snapshot size for its tables. redb must stay within that
+/// for any value size.
 #[test]
 #[cfg(unix)]
 fn installed_tables_fit_the_space_estimate() {

@@ -107,8 +107,8 @@ fn state_overwrites_are_detected_or_harmless() {
     assert!(rejected > 10, "{rejected}");
 }
 
-/// Repeatedly copies `original` to `path`, overwrites a random range, and calls `open`. The range may lie in an unused
-/// page, in which case `open` must find the data unchanged. Returns the number of rejected copies.
+/// Repeatedly copies `original` to `path`, overwrites a random range, and calls `open`. The range may lie in
+/// an unused page, in which case `open` must find the data unchanged. Returns the number of rejected copies.
 fn overwrite_ranges(original: &Path, path: &Path, open: impl Fn() -> Result<(), OpenError>) -> usize {
     let original = std::fs::read(original).unwrap();
     let mut random = Rng::with_seed(7);

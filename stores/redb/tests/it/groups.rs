@@ -35,7 +35,8 @@ fn open(dir: impl AsRef<Path>) -> Result<RedbGroups<Kv, PostcardCodec>, OpenErro
     RedbGroups::open_with(dir, &identity(), KvApplication, PostcardCodec, &options())
 }
 
-/// Opens a store whose database is on a simulated disk, and whose other files are part of that disk's crash points.
+/// Opens a store whose database is on a simulated disk, and whose other files are part of that disk's crash
+/// points.
 fn open_on(disk: &Disk, dir: &TempDir, options: &GroupsOptions) -> RedbGroups<Kv, PostcardCodec> {
     disk.watch(dir.path());
     RedbGroups::open_on(dir, disk.clone(), &identity(), KvApplication, PostcardCodec, options).unwrap()

@@ -55,9 +55,9 @@ fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
 
 /// etcd-io/etcd#5230, #4903, #11488, #14093 and #4012, rabbitmq/ra#589, ROCm/spur#635.
 ///
-/// A crash during a write left half a record, zeros after a length, or a later page without an earlier one. The node
-/// then failed to start, although no acknowledged data was lost. Here an append is one atomic transaction, so the log
-/// always opens.
+/// A crash during a write left half a record, zeros after a length, or a later page without an earlier one.
+/// The node then failed to start, although no acknowledged data was lost. Here an append is one atomic
+/// transaction, so the log always opens.
 #[test]
 fn log_opens_after_a_torn_append() {
     let large = |index| {
@@ -86,9 +86,9 @@ fn log_opens_after_a_torn_append() {
 /// baidu/braft#119, sofastack/sofa-jraft#1188, rabbitmq/ra#557 and #558, nats-io/nats-server#3870 and #3911,
 /// canonical/raft#450.
 ///
-/// A suffix was truncated front to back, so a crash left a gap followed by stale entries. Or the truncation was only in
-/// memory, and the stale entries reappeared after the new ones. Here a truncation is one transaction, and opening
-/// checks that the log has no gap and no decreasing term.
+/// A suffix was truncated front to back, so a crash left a gap followed by stale entries. Or the truncation
+/// was only in memory, and the stale entries reappeared after the new ones. Here a truncation is one
+/// transaction, and opening checks that the log has no gap and no decreasing term.
 #[test]
 fn truncated_entries_do_not_reappear() {
     let disk = Disk::default();
@@ -117,9 +117,9 @@ fn truncated_entries_do_not_reappear() {
 
 /// canonical/raft#373, #450 and #478.
 ///
-/// After a snapshot at index 100 was installed and the log purged, a crash left a segment that did not record its first
-/// index. Its entries 60 to 70 were read as 101 to 111. Here each record's checksum covers its index and term, and
-/// purged rows are never read.
+/// After a snapshot at index 100 was installed and the log purged, a crash left a segment that did not record
+/// its first index. Its entries 60 to 70 were read as 101 to 111. Here each record's checksum covers its
+/// index and term, and purged rows are never read.
 #[test]
 fn purged_entries_are_not_mistaken_for_later_ones() {
     let disk = Disk::default();
@@ -147,9 +147,9 @@ fn purged_entries_are_not_mistaken_for_later_ones() {
 
 /// sofastack/sofa-jraft#1156 and #1128, databendlabs/openraft (fixes cc8af8cd and b390356f).
 ///
-/// A purge deleted all segments, and with them the term of the snapshot's last entry, so the next append referred to
-/// "50002 of term 0". Or a purge of only the first entry was stored as "not purged". Here the purge transaction stores
-/// the index and term of the last purged entry.
+/// A purge deleted all segments, and with them the term of the snapshot's last entry, so the next append
+/// referred to "50002 of term 0". Or a purge of only the first entry was stored as "not purged". Here the
+/// purge transaction stores the index and term of the last purged entry.
 #[test]
 fn term_of_the_last_purged_entry_is_stored() {
     for (upto, last) in
@@ -172,9 +172,9 @@ fn term_of_the_last_purged_entry_is_stored() {
 
 /// ClickHouse/ClickHouse#111454, seaweedfs/raft#9, baidu/braft#254, ROCm/spur#635.
 ///
-/// The file with term and vote was truncated before it was rewritten, or renamed without a directory fsync. After a
-/// crash the node had no vote or an old one, and voted twice. Here a crash leaves the old or the new vote, and always
-/// the new one once the call has returned.
+/// The file with term and vote was truncated before it was rewritten, or renamed without a directory fsync.
+/// After a crash the node had no vote or an old one, and voted twice. Here a crash leaves the old or the new
+/// vote, and always the new one once the call has returned.
 #[test]
 fn crash_leaves_the_old_or_the_new_vote() {
     let vote =
@@ -197,8 +197,8 @@ fn crash_leaves_the_old_or_the_new_vote() {
 
 /// ClickHouse/ClickHouse#111454, ROCm/spur#635.
 ///
-/// An empty or missing file was treated as a new node, with term 0 and no vote, although the log or state had entries.
-/// Here that is corruption, and the node does not start.
+/// An empty or missing file was treated as a new node, with term 0 and no vote, although the log or state had
+/// entries. Here that is corruption, and the node does not start.
 #[test]
 fn emptied_store_is_not_treated_as_new() {
     let dir = tempfile::tempdir().unwrap();
@@ -235,8 +235,8 @@ fn emptied_store_is_not_treated_as_new() {
 
 /// etcd-io/etcd#10508, #13766 and its report #13967; shaj13/raft#27.
 ///
-/// The effect of entry 9 was durable while the applied index was 8, so a restart applied it twice. In the opposite case
-/// it was skipped. Here the applied index and the effects are in one transaction.
+/// The effect of entry 9 was durable while the applied index was 8, so a restart applied it twice. In the
+/// opposite case it was skipped. Here the applied index and the effects are in one transaction.
 #[test]
 fn applied_index_matches_the_effects_after_any_crash() {
     let options = Options { state_sync_entries_max: 3, state_sync_idle_ms: 1 << 40, ..Options::default() };
@@ -275,9 +275,10 @@ fn applied_index_matches_the_effects_after_any_crash() {
 
 /// camunda/zeebe#3573, #6907, #4399 and #6894, nats-io/nats-server#7556 and #4410.
 ///
-/// The latest snapshot was corrupt. The node fell back to an older one that the log did not continue. Or it treated the
-/// corruption as "no data", deleted everything, and rejoined as an empty voter. Here a corrupt snapshot is reported,
-/// and neither it nor an older one is used. The state is authoritative and stays unchanged.
+/// The latest snapshot was corrupt. The node fell back to an older one that the log did not continue. Or it
+/// treated the corruption as "no data", deleted everything, and rejoined as an empty voter. Here a corrupt
+/// snapshot is reported, and neither it nor an older one is used. The state is authoritative and stays
+/// unchanged.
 #[test]
 fn corrupt_snapshot_causes_no_fallback_or_reset() {
     let dir = tempfile::tempdir().unwrap();
@@ -369,8 +370,9 @@ fn unreadable_snapshot_fails_the_open_and_loses_nothing() {
 
 /// lavinmq/lavinmq#2151, tarantool/tarantool#12292.
 ///
-/// Writes to a removed device appeared to succeed, because the result of the fsync was ignored. 17,000 entries vanished
-/// at the next restart. Here nothing is acknowledged before its fsync, and the log stops after the first failure.
+/// Writes to a removed device appeared to succeed, because the result of the fsync was ignored. 17,000
+/// entries vanished at the next restart. Here nothing is acknowledged before its fsync, and the log stops
+/// after the first failure.
 #[test]
 fn nothing_is_acknowledged_before_its_fsync() {
     let empty = Disk::default();
@@ -395,9 +397,9 @@ fn nothing_is_acknowledged_before_its_fsync() {
 
 // ---- votes, appends and identity ----
 
-/// A vote was granted before it was durable, or stored in a file that the next write replaced. After a power loss the
-/// voter had lost its vote or term, and voted again. Here term and vote are one record that is fsynced before the call
-/// returns. A crash leaves the last acknowledged record, or the one in flight.
+/// A vote was granted before it was durable, or stored in a file that the next write replaced. After a power
+/// loss the voter had lost its vote or term, and voted again. Here term and vote are one record that is
+/// fsynced before the call returns. A crash leaves the last acknowledged record, or the one in flight.
 ///
 /// `bakwc/PySyncObj#98`, `NodeDB-Lab/nodedb#165`; Raft thesis 3.8.
 #[test]
@@ -434,9 +436,9 @@ fn vote_is_durable_when_the_call_returns() {
     assert!(states.len() < points, "{points} crashes");
 }
 
-/// A node that had lost its log restarted as new under its old id. It voted for a candidate that lacked entries it had
-/// acknowledged, and those entries were lost. Here a directory with a state but no log, or the reverse, is corrupt and
-/// is not reinitialized.
+/// A node that had lost its log restarted as new under its old id. It voted for a candidate that lacked
+/// entries it had acknowledged, and those entries were lost. Here a directory with a state but no log, or the
+/// reverse, is corrupt and is not reinitialized.
 ///
 /// `lni/dragonboat#256`, `nats-io/nats-server#7567`
 #[test]
@@ -454,8 +456,8 @@ fn node_that_lost_its_log_is_not_treated_as_new() {
     }
 }
 
-/// A non-contiguous append was accepted, which left a gap or duplicate entries. Here the store rejects it and all later
-/// writes, because its caller has lost track of the log.
+/// A non-contiguous append was accepted, which left a gap or duplicate entries. Here the store rejects it and
+/// all later writes, because its caller has lost track of the log.
 ///
 /// `willemt/raft#118`, `bakwc/PySyncObj#202`
 #[test]
@@ -472,8 +474,8 @@ fn non_contiguous_append_changes_nothing() {
     }
 }
 
-/// Two clusters were bootstrapped by accident, and a node of one was started on data of the other. It adopted that term
-/// and log. Here a directory records its cluster and node, and opens for no other.
+/// Two clusters were bootstrapped by accident, and a node of one was started on data of the other. It adopted
+/// that term and log. Here a directory records its cluster and node, and opens for no other.
 ///
 /// `eBay/NuRaft#233`, `databendlabs/openraft#1557`
 #[test]

@@ -1,5 +1,5 @@
-//! The files match `FORMAT.md` byte for byte. The expected bytes are spelled out, so that a change to a derive, a codec
-//! or a table cannot alter the format unnoticed.
+//! The files match `FORMAT.md` byte for byte. The expected bytes are spelled out, so that a change to a
+//! derive, a codec or a table cannot alter the format unnoticed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,8 +25,8 @@ fn text(text: &str) -> Vec<u8> {
     [&[text.len() as u8][..], text.as_bytes()].concat()
 }
 
-/// The encoded membership of `membership_entry`: voters 1 and 2, no outgoing or retiring members, node 1 at "a:1" and
-/// node 2 at "b:2", no goal, no cluster id and no store ids.
+/// The encoded membership of `membership_entry`: voters 1 and 2, no outgoing or retiring members, node 1 at
+/// "a:1" and node 2 at "b:2", no goal, no cluster id and no store ids.
 const MEMBERSHIP: &[u8] = b"\x02\x01\x02\0\0\x02\x01\x03a:1\x02\x03b:2\0\0\0";
 
 /// The records of a file, and the names of its tables.

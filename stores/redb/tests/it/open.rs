@@ -66,8 +66,8 @@ fn default_log_is_the_wal() {
     assert_matches!(&error, OpenError::Damaged { file, .. } if file.ends_with("log"), "{error}");
 }
 
-/// Opening with the wrong log type must not create an empty log, which would lack the vote and the acknowledged
-/// entries.
+/// Opening with the wrong log type must not create an empty log, which would lack the vote and the
+/// acknowledged entries.
 #[test]
 fn wrong_log_type_is_rejected() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! The node id, the cluster name and the codec are passed to the node, its stores and its network, and may disagree.
+//! The node id, the cluster name and the codec are passed to the node, its stores and its network, and may
+//! disagree.
 
 use std::collections::BTreeMap;
 use std::io;

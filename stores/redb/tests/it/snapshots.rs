@@ -132,8 +132,8 @@ fn cancelled_build_keeps_the_previous_snapshot() {
     assert_eq!(files(dir.path()).len(), 1, "{:?}", files(dir.path()));
 }
 
-/// Runs `test` with a snapshot of 200 entries and a state machine that has applied ten others. Checks that the state
-/// machine is unchanged afterwards, and can still install the snapshot.
+/// Runs `test` with a snapshot of 200 entries and a state machine that has applied ten others. Checks that
+/// the state machine is unchanged afterwards, and can still install the snapshot.
 fn assert_install_changes_nothing(test: impl Fn(&mut KvState, &SnapshotMeta<Kv>, &[u8])) {
     let (dir, leader_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut leader = open_state(leader_dir.path());

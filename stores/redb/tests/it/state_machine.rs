@@ -182,8 +182,8 @@ fn reader_sees_every_completed_apply() {
     }
 }
 
-/// A failed batch also rolls back the uncommitted batches before it, whose responses were already returned. Serving the
-/// rolled-back state would be a stale read.
+/// A failed batch also rolls back the uncommitted batches before it, whose responses were already returned.
+/// Serving the rolled-back state would be a stale read.
 #[test]
 fn reader_fails_rather_than_serve_rolled_back_state() {
     let dir = tempfile::tempdir().unwrap();

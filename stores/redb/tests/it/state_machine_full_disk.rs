@@ -97,8 +97,8 @@ fn full_disk_leaves_a_consistent_state() {
     assert!(errors > 3, "{errors}");
 }
 
-/// The idle fsync has no caller to return an error to. Without `failed`, a leader would keep leading while unable to
-/// read.
+/// The idle fsync has no caller to return an error to. Without `failed`, a leader would keep leading while
+/// unable to read.
 #[test]
 fn failed_background_fsync_is_reported() {
     let (disk, dir) = (Disk::default(), tempfile::tempdir().unwrap());

@@ -5,8 +5,8 @@
 //! cargo run --release -p rocksdb-replace -- 2000 replace-data
 //! ```
 //!
-//! Each node is a process. It fails if the replacement causes an election or takes too much memory, if a write is
-//! lost or repeated, or if the replicas differ. After a success, it deletes the directory.
+//! Each node is a process. It fails if the replacement causes an election or takes too much memory, if a
+//! write is lost or repeated, or if the replicas differ. After a success, it deletes the directory.
 
 mod node;
 mod rows;

@@ -13,8 +13,8 @@ use super::pending::{Index, ReadError, WriteId};
 use super::stored::Stored;
 use crate::scan::{Bounds, Row};
 
-/// The raw iterator of a [`Transaction`](crate::Transaction), with the methods of RocksDB's. It shows the rows as they
-/// were when it was created, and is at no row before the first seek.
+/// The raw iterator of a [`Transaction`](crate::Transaction), with the methods of RocksDB's. It shows the
+/// rows as they were when it was created, and is at no row before the first seek.
 pub struct Cursor<'b, 'a> {
     batch: &'b Batch<'a>,
     family: &'b Family<'a>,
@@ -192,8 +192,8 @@ impl<'b, 'a> Cursor<'b, 'a> {
     }
 }
 
-/// The iterator of a [`Transaction`](crate::Transaction), with the methods of RocksDB's. It shows the rows as they were
-/// when it was created.
+/// The iterator of a [`Transaction`](crate::Transaction), with the methods of RocksDB's. It shows the rows as
+/// they were when it was created.
 #[derive(Debug)]
 pub struct Rows<'b, 'a> {
     cursor: Cursor<'b, 'a>,

@@ -20,7 +20,8 @@ pub(super) struct Family<'a> {
     pub(super) handle: &'a ColumnFamily,
     pub(super) settings: &'a FamilySettings,
     pub(super) database: &'a Database,
-    /// An application's comparator may call different bytes equal. This maps them to the first that the batch has written.
+    /// An application's comparator may call different bytes equal. This maps them to the first that the batch
+    /// has written.
     spellings: Option<IndexedBatch<'a>>,
 }
 

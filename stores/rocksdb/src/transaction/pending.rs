@@ -1,7 +1,8 @@
 //! The writes of a batch that has not committed: a log, and an index of it by key.
 //!
-//! The log only grows, and the index is persistent, so a cursor keeps its view with a clone that takes constant time.
-//! The index follows the log lazily: a batch pays for hashing keys only if it reads, and for sorting them only if it scans.
+//! The log only grows, and the index is persistent, so a cursor keeps its view with a clone that takes
+//! constant time. The index follows the log lazily: a batch pays for hashing keys only if it reads, and for
+//! sorting them only if it scans.
 
 use std::collections::HashMap;
 use std::ops::Bound;
@@ -54,8 +55,8 @@ struct Writes {
     shortcuts: [HashMap<Bytes, Shortcut>; 2],
 }
 
-/// The rest of a run of stored rows, all of which the batch has written. Without these, each command that takes the head
-/// of a queue would step over the rows that the earlier ones have taken.
+/// The rest of a run of stored rows, all of which the batch has written. Without these, each command that
+/// takes the head of a queue would step over the rows that the earlier ones have taken.
 #[derive(Clone)]
 pub(super) struct Shortcut {
     /// The key of the run's last row.

@@ -79,8 +79,8 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// RocksDB's other point reads. Nothing else writes, so they lock nothing. They ignore their options, most of which
-/// would let nodes read differently.
+/// RocksDB's other point reads. Nothing else writes, so they lock nothing. They ignore their options, most of
+/// which would let nodes read differently.
 impl Transaction<'_> {
     /// The same as [`get`](Self::get).
     pub fn get_opt<K: AsRef<[u8]>>(&self, key: K, _: impl Borrow<ReadOptions>) -> Value {

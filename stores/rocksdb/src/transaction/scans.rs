@@ -5,8 +5,8 @@ use rocksdb::{AsColumnFamilyRef, Direction, IteratorMode, ReadOptions};
 use super::{Cursor, Rows, Transaction};
 use crate::scan::{Bounds, Row, within};
 
-/// An iterator shows the rows as they were when it was created, with all earlier writes of the batch. It iterates in
-/// total order, also in a family with a prefix extractor.
+/// An iterator shows the rows as they were when it was created, with all earlier writes of the batch. It
+/// iterates in total order, also in a family with a prefix extractor.
 impl<'a> Transaction<'a> {
     /// Iterates over the family `default`.
     pub fn iterator(&self, mode: IteratorMode<'_>) -> Rows<'_, 'a> {

@@ -1,5 +1,5 @@
-//! The half of a cursor that reads the database. No row is stored while `apply` runs, so what one scan of a batch has
-//! stepped over, later ones can skip.
+//! The half of a cursor that reads the database. No row is stored while `apply` runs, so what one scan of a
+//! batch has stepped over, later ones can skip.
 
 use std::collections::HashMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -17,7 +17,8 @@ use crate::scan::Bounds;
 /// Bounds the memory of a command that seeks to many keys.
 const SEEKS_MAX: usize = 10_000;
 
-/// The key that each seek of a batch has found. Before the head of a queue, RocksDB steps over thousands of tombstones.
+/// The key that each seek of a batch has found. Before the head of a queue, RocksDB steps over thousands of
+/// tombstones.
 pub(super) type Seeks = Mutex<HashMap<Seek, Option<Bytes>>>;
 
 #[derive(PartialEq, Eq, Hash)]

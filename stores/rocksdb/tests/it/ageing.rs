@@ -165,7 +165,8 @@ fn a_shutdown_cancels_a_compaction() {
     assert_eq!(count_rows(&App::default().open(&dir).unwrap()), 2000);
 }
 
-/// Runs the calling test again in a process that may open 100 files, and returns whether this is that process.
+/// Runs the calling test again in a process that may open 100 files, and returns whether this is that
+/// process.
 #[cfg(unix)]
 fn has_few_descriptors() -> bool {
     if std::env::var_os("FEW_DESCRIPTORS").is_some() {

@@ -30,7 +30,8 @@ async fn start(
     let network = GrpcNetwork::with_codec(GrpcConfig::new("jobs"), id, MessagePackCodec)?;
     let (log, state) = open(root.join(id.to_string()), &Identity::new("jobs", id), Jobs)?;
     let reader = state.reader();
-    // Flushes and purges often, so that restarts replay from different entries, and the new node needs a checkpoint.
+    // Flushes and purges often, so that restarts replay from different entries, and the new node needs a
+    // checkpoint.
     let mut config = Config {
         snapshot_policy: SnapshotPolicy::Fixed,
         snapshot_after_entries: Some(200 + 100 * id),
@@ -42,7 +43,8 @@ async fn start(
     Ok((raft.clone(), reader, server.serve(network.service(raft), None)))
 }
 
-/// Adds, takes and finishes jobs until `is_done`. Returns the jobs that it has added, and those that it has finished.
+/// Adds, takes and finishes jobs until `is_done`. Returns the jobs that it has added, and those that it has
+/// finished.
 async fn work(
     raft: Raft<Jobs>,
     worker: u32,

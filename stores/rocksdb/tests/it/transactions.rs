@@ -123,8 +123,9 @@ fn a_released_snapshot_in_the_options_is_not_used() {
     assert_eq!(apply(&mut machine, [Command::Run(0)]).unwrap(), ["a=1 "]);
 }
 
-/// Counts the comparisons of keys, which each step in the batch or in the database makes. RocksDB's skip lists have random
-/// shapes, with which a count varies by a quarter, so the test compares the means of many runs.
+/// Counts the comparisons of keys, which each step in the batch or in the database makes. RocksDB's skip
+/// lists have random shapes, with which a count varies by a quarter, so the test compares the means of many
+/// runs.
 #[test]
 fn a_batch_of_ten_times_the_size_takes_about_ten_times_the_work() {
     fn take(db: &Transaction<'_>, mode: IteratorMode<'_>) -> Result<(), BoxError> {

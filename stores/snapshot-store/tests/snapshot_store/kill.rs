@@ -1,4 +1,5 @@
-//! A process that writes, builds snapshots and purges its log is killed at random moments, and loses no acknowledged write.
+//! A process that writes, builds snapshots and purges its log is killed at random moments, and loses no
+//! acknowledged write.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

@@ -142,7 +142,8 @@ async fn restarted_node_decodes_its_second_copy_and_clones_if_the_snapshot_is_co
     let (mut node, mut commands) = (Node::<Large>::alone(dir.path()).await, 6);
     node.write_and_compact(LARGE).await;
     for is_corrupt in [true, false] {
-        // A build clones the state while the copy is still being decoded, so each attempt leaves more time for that.
+        // A build clones the state while the copy is still being decoded, so each attempt leaves more time
+        // for that.
         for attempt in 1.. {
             abort(&node.raft).await;
             node = Node::alone(dir.path()).await;

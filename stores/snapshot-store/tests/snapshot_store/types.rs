@@ -1,4 +1,5 @@
-//! Any serde state either survives a snapshot, or is rejected with the cause while the log still has everything.
+//! Any serde state either survives a snapshot, or is rejected with the cause while the log still has
+//! everything.
 
 use std::assert_matches;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -122,7 +123,8 @@ async fn a_skipped_field_fails_the_snapshot_and_the_log_keeps_it() {
     );
 }
 
-/// Applies the commands and builds a snapshot. Returns `read` of the state, which must be the same after a restart and after a restore.
+/// Applies the commands and builds a snapshot. Returns `read` of the state, which must be the same after a
+/// restart and after a restore.
 fn back_up<S: State, T: Debug + PartialEq>(
     commands: impl IntoIterator<Item = S::Command>,
     read: impl Fn(&S) -> T,

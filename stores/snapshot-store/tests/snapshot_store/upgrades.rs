@@ -1,4 +1,5 @@
-//! A later version adds a field to the state, and an earlier one opens the data only if it would lose nothing.
+//! A later version adds a field to the state, and an earlier one opens the data only if it would lose
+//! nothing.
 
 use std::assert_matches;
 use std::collections::BTreeMap;

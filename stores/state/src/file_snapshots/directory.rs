@@ -116,7 +116,8 @@ impl Directory {
         } else if path.try_exists()? {
             fs::remove_file(&path).map_err(|error| cannot("remove", &path, &error))?;
         }
-        // After this error a restart may find either snapshot, so its kind must not say that nothing has changed.
+        // After this error a restart may find either snapshot, so its kind must not say that nothing has
+        // changed.
         files::sync_dir(&self.dir).map_err(|error| io::Error::other(cannot("fsync", &self.dir, &error)))?;
         match &stored {
             Some(stored) => self.links = Links::of(stored),

@@ -45,7 +45,8 @@ impl Links {
         }
     }
 
-    /// Once the snapshot is deleted, a new file may reuse an id. Only its time of creation then tells them apart.
+    /// Once the snapshot is deleted, a new file may reuse an id. Only its time of creation then tells them
+    /// apart.
     pub(super) fn outlive_snapshot(&mut self) {
         self.0.retain(|link, _| link.created.is_some());
     }

@@ -1,4 +1,5 @@
-//! Verifies a stream, and writes its files as a snapshot and as the application's copy, which share the immutable ones.
+//! Verifies a stream, and writes its files as a snapshot and as the application's copy, which share the
+//! immutable ones.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -15,8 +16,8 @@ use super::send::Reader;
 use super::sparse;
 use crate::error::invalid_data;
 
-/// The free space is checked again after this many bytes. A large file is also fsynced then, because one fsync
-/// of all of it would delay those of the log.
+/// The free space is checked again after this many bytes. A large file is also fsynced then, because one
+/// fsync of all of it would delay those of the log.
 pub(super) const PART_BYTES: u64 = 8 << 20;
 
 /// Dropping it deletes what it has written.
@@ -79,7 +80,8 @@ struct Writer {
 impl Writer {
     fn begin(manifest: Manifest, location: Location, directory: &Directory) -> io::Result<Self> {
         manifest.check()?;
-        // A start installs the node's own snapshot, which must not need more space than its first install did.
+        // A start installs the node's own snapshot, which must not need more space than its first install
+        // did.
         let is_same =
             |own: &Arc<Stored>| own.manifest == manifest && Reader::new(own.clone()).verify().is_ok();
         let (copy, missing_bytes) = (location.create_slot()?, manifest.content_bytes());

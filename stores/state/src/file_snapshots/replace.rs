@@ -52,7 +52,8 @@ fn check(state: &Path, location: &Location) -> io::Result<PathBuf> {
     Ok(state)
 }
 
-/// Follows symbolic links, even a dangling one. A rename would replace the link, and so change the state's volume.
+/// Follows symbolic links, even a dangling one. A rename would replace the link, and so change the state's
+/// volume.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     match path.canonicalize() {
         Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -1,7 +1,7 @@
 //! The content of a snapshot: named tables of keys and values, in bytes.
 //!
-//! It is independent of any database's file format. A state machine rejects a table that it does not know, so it never misreads the
-//! snapshot of another kind of store.
+//! It is independent of any database's file format. A state machine rejects a table that it does not know, so
+//! it never misreads the snapshot of another kind of store.
 
 use std::io::{self, Read, Write};
 
@@ -17,7 +17,8 @@ const PAIR: u8 = 2;
 /// How many pairs are written between two checks for cancellation.
 const PAIRS_PER_CHECK: u64 = 1024;
 
-/// The buffer of a longer key or value grows with the data read, so that a corrupt length cannot exhaust memory.
+/// The buffer of a longer key or value grows with the data read, so that a corrupt length cannot exhaust
+/// memory.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// The table of the rows of [`ApplyBatch::session_rows`](openconsensus::ApplyBatch::session_rows).
@@ -74,8 +75,9 @@ impl<'a, W: Write> TableWriter<'a, W> {
 
 /// Decodes the value of a row of a table, and returns the `StateDigest::of` that.
 ///
-/// A store otherwise digests bytes, which differ for equal values if they hold a `HashMap`, or if two builds have written them. With such a
-/// function, the replicas are also [compared](openconsensus::guide::failures#comparing-replicas) by default. It runs on another thread than
+/// A store otherwise digests bytes, which differ for equal values if they hold a `HashMap`, or if two builds
+/// have written them. With such a function, the replicas are also
+/// [compared](openconsensus::guide::failures#comparing-replicas) by default. It runs on another thread than
 /// `apply`, and an error fails only that comparison.
 pub type RowDigest = fn(table: &str, value: &[u8]) -> Result<StateDigest, BoxError>;
 
@@ -85,7 +87,8 @@ pub fn with_row_digest<C: TypeConfig>(sessions: Sessions<C>, row_digest: Option<
     if row_digest.is_some() { digesting_values(sessions) } else { sessions }
 }
 
-/// Computes the digest of a state's tables. Stores with equal rows get equal digests, whatever empty tables they declare.
+/// Computes the digest of a state's tables. Stores with equal rows get equal digests, whatever empty tables
+/// they declare.
 pub struct TableDigest<'a> {
     digest: StateDigest,
     is_wanted: &'a dyn Fn() -> bool,
@@ -181,8 +184,8 @@ impl<R: Read> TableReader<R> {
         Ok(Self { tag: take_tag(&mut input)?, input })
     }
 
-    /// The next table that has pairs. The caller must have read all pairs of the previous one. `None` means that the whole snapshot
-    /// has passed its checksums.
+    /// The next table that has pairs. The caller must have read all pairs of the previous one. `None` means
+    /// that the whole snapshot has passed its checksums.
     pub fn next_table(&mut self) -> io::Result<Option<TableHead>> {
         while self.tag == TABLE {
             let mut text =

@@ -32,13 +32,15 @@ impl Folder {
         Self { dir: dir.into(), free_bytes_min }
     }
 
-    /// Creates the directory if it is missing, makes its path and its snapshots durable, and then [cleans](Self::clean) it.
+    /// Creates the directory if it is missing, makes its path and its snapshots durable, and then
+    /// [cleans](Self::clean) it.
     pub fn prepare(&self, current: Option<u64>, kept: usize) -> Result<(), OpenError> {
         files::create_dir(&self.dir)?;
         self.sync().and_then(|()| self.clean(current, kept)).map_err(|error| About(&self.dir).io(error))
     }
 
-    /// A killed process may have renamed a snapshot without an fsync, and the node is about to purge its log up to it.
+    /// A killed process may have renamed a snapshot without an fsync, and the node is about to purge its log
+    /// up to it.
     fn sync(&self) -> io::Result<()> {
         for (_, path) in self.finished()?.iter().filter(|(_, path)| path.is_file()) {
             files::sync_tree(path)?;
@@ -52,15 +54,16 @@ impl Folder {
         room::check_room(&self.dir, bytes, self.free_bytes_min)
     }
 
-    /// As [`check_room`](Self::check_room), for writes of the state. They may use three quarters of the reserve; the
-    /// last quarter is for the log.
+    /// As [`check_room`](Self::check_room), for writes of the state. They may use three quarters of the
+    /// reserve; the last quarter is for the log.
     pub fn check_room_for_state(&self, bytes: u64) -> io::Result<()> {
         // The state does not depend on this directory, so its loss must not pass for a full disk.
         let dir = self.dir.parent().filter(|_| !self.dir.exists()).unwrap_or(&self.dir);
         room::check_room(dir, bytes, self.free_bytes_min / 4)
     }
 
-    /// As [`check_room_for_state`](Self::check_room_for_state), with the error by which `make_durable` declines.
+    /// As [`check_room_for_state`](Self::check_room_for_state), with the error by which `make_durable`
+    /// declines.
     pub fn check_room_for_flush(&self, bytes: u64) -> io::Result<()> {
         self.check_room_for_state(bytes).map_err(|error| io::Error::new(io::ErrorKind::WouldBlock, error))
     }
@@ -80,7 +83,8 @@ impl Folder {
         format!("{number:08}-at-{index}.{FINISHED}")
     }
 
-    /// Whether a store gives this name to a snapshot or to a temporary file. It neither reads nor removes other files.
+    /// Whether a store gives this name to a snapshot or to a temporary file. It neither reads nor removes
+    /// other files.
     pub fn is_own_file(name: &str) -> bool {
         snapshot_number(name).is_some() || is_unfinished(name)
     }
@@ -100,7 +104,8 @@ impl Folder {
         Ok(Unfinished { file: Some(file), path, folder, unchecked_bytes: 0, writeback })
     }
 
-    /// Names this directory in `error`, which a store would otherwise report under the path of its state. Keeps the kind.
+    /// Names this directory in `error`, which a store would otherwise report under the path of its state.
+    /// Keeps the kind.
     fn failed(&self, action: &str, error: io::Error) -> io::Error {
         with_context(format_args!("cannot {action} a snapshot file in {}", self.dir.display()), error)
     }
@@ -131,13 +136,14 @@ impl Folder {
         Ok(finished)
     }
 
-    /// Removes temporary files, and then [old snapshots](Self::remove_old). [Other files](Self::is_own_file) stay. Call it
-    /// only while no snapshot is being built or received, and the current one is durable.
+    /// Removes temporary files, and then [old snapshots](Self::remove_old). [Other files](Self::is_own_file)
+    /// stay. Call it only while no snapshot is being built or received, and the current one is durable.
     pub fn clean(&self, current: Option<u64>, kept: usize) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             if entry.file_name().to_str().is_some_and(is_unfinished) {
-                // A cancelled build of an earlier instance in this process may remove its file at the same time.
+                // A cancelled build of an earlier instance in this process may remove its file at the same
+                // time.
                 match fs::remove_file(entry.path()) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     removed => removed?,
@@ -147,7 +153,8 @@ impl Folder {
         self.remove_old(current, kept)
     }
 
-    /// Removes all snapshots and temporary files, and then the directory unless it has other files. Fsyncs nothing.
+    /// Removes all snapshots and temporary files, and then the directory unless it has other files. Fsyncs
+    /// nothing.
     pub fn remove(&self) -> io::Result<()> {
         use io::ErrorKind::{DirectoryNotEmpty, NotFound};
         match self.clean(None, 0).and_then(|()| fs::remove_dir(&self.dir)) {
@@ -225,14 +232,16 @@ impl Unfinished {
         self.file.as_mut().expect("only `finish` and `drop` take the file")
     }
 
-    /// Lets the start of the file use the reserve, as writes of the state may. Small snapshots can then free a disk that the log has filled.
+    /// Lets the start of the file use the reserve, as writes of the state may. Small snapshots can then free
+    /// a disk that the log has filled.
     pub fn beginning_in_reserve(mut self) -> io::Result<Self> {
         self.folder.check_room_for_state(SPACE_CHECK_BYTES)?;
         self.unchecked_bytes = 1;
         Ok(self)
     }
 
-    /// The final size is unknown, so the error must not suggest that space for the next write would be enough.
+    /// The final size is unknown, so the error must not suggest that space for the next write would be
+    /// enough.
     fn check_room(&mut self) -> io::Result<()> {
         match self.folder.check_room(SPACE_CHECK_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {

@@ -152,8 +152,8 @@ pub struct Frame {
     content: std::ops::Range<usize>,
 }
 
-/// Reads a snapshot file frame by frame, and verifies each before returning it. Only the trailer proves that the frames
-/// are complete and in order.
+/// Reads a snapshot file frame by frame, and verifies each before returning it. Only the trailer proves that
+/// the frames are complete and in order.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     input: R,

@@ -80,7 +80,8 @@ impl Received {
         Ok(self)
     }
 
-    /// Checks that the file is a snapshot of `cluster` and matches `meta`. Reading the content to its end verifies the rest.
+    /// Checks that the file is a snapshot of `cluster` and matches `meta`. Reading the content to its end
+    /// verifies the rest.
     pub fn open<C: SendConfig>(
         &mut self,
         codec: &Codec<C>,
@@ -155,7 +156,8 @@ impl SnapshotFrames {
         }
     }
 
-    /// Streams the file, and reads it on the thread of `worker`. A corrupt part is never sent: the stream ends in an error.
+    /// Streams the file, and reads it on the thread of `worker`. A corrupt part is never sent: the stream
+    /// ends in an error.
     pub fn stream<W: Work>(self, worker: Handle<W>) -> SnapshotStream {
         let next = move |frames: Self| worker.read(move |_| frames.next_part());
         snapshot_stream(stream::try_unfold(self, next))

@@ -15,7 +15,8 @@ use crate::queue::lock;
 /// The name of the lock file.
 pub(crate) const LOCK: &str = "lock";
 
-/// Two changes within a tick of the kernel's clock may leave the same modification time. This exceeds the tick.
+/// Two changes within a tick of the kernel's clock may leave the same modification time. This exceeds the
+/// tick.
 const TIMESTAMP_TICK: Duration = Duration::from_millis(20);
 
 /// A directory of the file system. Only their owner can read the files that it creates.
@@ -23,8 +24,8 @@ const TIMESTAMP_TICK: Duration = Duration::from_millis(20);
 #[doc(alias = "Directory")]
 pub struct Folder {
     path: PathBuf,
-    /// The directory, opened when it is locked, so that a later fsync works even if the process has run out of file
-    /// descriptors.
+    /// The directory, opened when it is locked, so that a later fsync works even if the process has run out
+    /// of file descriptors.
     handle: Arc<OnceLock<File>>,
     seen: Arc<Mutex<Option<Seen>>>,
 }
@@ -51,8 +52,8 @@ impl Folder {
         &self.path
     }
 
-    /// Returns `None` on platforms that cannot open a directory as a file. There the file system itself orders
-    /// directory updates.
+    /// Returns `None` on platforms that cannot open a directory as a file. There the file system itself
+    /// orders directory updates.
     fn handle(&self) -> io::Result<Option<&File>> {
         if !cfg!(unix) {
             return Ok(None);
@@ -117,7 +118,8 @@ impl Disk for Folder {
         self.path.join(name)
     }
 
-    /// One `stat` of the directory. Some file systems keep whole seconds or no time at all, so it also says yes periodically.
+    /// One `stat` of the directory. Some file systems keep whole seconds or no time at all, so it also says
+    /// yes periodically.
     fn may_have_changed(&self) -> bool {
         let now = Instant::now();
         let stamp = self.path.metadata().and_then(|found| Ok((watch::file_id(&found), found.modified()?)));

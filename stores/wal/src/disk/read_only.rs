@@ -57,7 +57,8 @@ impl Disk for ReadOnly {
         Err(read_only_error())
     }
 
-    /// Takes the lock only if the lock file exists. A copy of a log may lack it, and this disk creates nothing.
+    /// Takes the lock only if the lock file exists. A copy of a log may lack it, and this disk creates
+    /// nothing.
     fn lock(&self) -> io::Result<Option<File>> {
         let Ok(file) = File::open(self.dir.path("lock")) else { return Ok(None) };
         match file.try_lock() {

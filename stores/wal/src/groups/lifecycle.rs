@@ -1,5 +1,5 @@
-//! The order of writes that makes the creation and removal of a node survive a crash, for [`WalGroups`](super::WalGroups) and
-//! `RedbGroups`. They differ in where the records and states are.
+//! The order of writes that makes the creation and removal of a node survive a crash, for
+//! [`WalGroups`](super::WalGroups) and `RedbGroups`. They differ in where the records and states are.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,8 @@ use super::{HostedNode, misuse};
 use crate::queue::lock;
 use crate::{HostLog, WalLog};
 
-/// Stores the records and the states of a host. Calls for one group never overlap, and each may be repeated after an error or a crash.
+/// Stores the records and the states of a host. Calls for one group never overlap, and each may be repeated
+/// after an error or a crash.
 pub trait Backend<C: TypeConfig> {
     /// The state machine of a node.
     type StateMachine;
@@ -38,15 +39,17 @@ pub trait Backend<C: TypeConfig> {
         claim: Claim,
     ) -> impl Future<Output = io::Result<Self::StateMachine>> + MaybeSend;
 
-    /// Durably stores a `record` without a node, which commits a removal. It may delete the state atomically with that.
+    /// Durably stores a `record` without a node, which commits a removal. It may delete the state atomically
+    /// with that.
     fn commit_removal(
         &self,
         group: GroupId,
         record: Record,
     ) -> impl Future<Output = io::Result<()>> + MaybeSend;
 
-    /// Deletes what is left of `node`, and then stores `record`. That must be durable no later than the group's next record. `node` is
-    /// `None` if the interrupted removal had none, which only earlier releases have recorded.
+    /// Deletes what is left of `node`, and then stores `record`. That must be durable no later than the
+    /// group's next record. `node` is `None` if the interrupted removal had none, which only earlier releases
+    /// have recorded.
     fn finish_removal(
         &self,
         group: GroupId,
@@ -177,7 +180,8 @@ impl<C: TypeConfig, K: EntryCodec<C>, B: Backend<C>> Lifecycle<C, K, B> {
         self.remove_claimed(&self.registry.claim(group)?).await
     }
 
-    /// Each step is idempotent. The first record is the commit point: after it, a restart lists the removal as unfinished.
+    /// Each step is idempotent. The first record is the commit point: after it, a restart lists the removal
+    /// as unfinished.
     async fn remove_claimed(&self, claim: &Claim) -> io::Result<()> {
         let group = claim.group;
         // Fails if the log is still open.

@@ -48,7 +48,8 @@ impl Stored {
     }
 }
 
-/// Writes the files on a thread of its own. A write replaces a whole file, so it can be repeated after an error.
+/// Writes the files on a thread of its own. A write replaces a whole file, so it can be repeated after an
+/// error.
 pub(super) struct RecordFiles(Worker<Directory>);
 
 struct Directory(PathBuf);
@@ -56,7 +57,8 @@ struct Directory(PathBuf);
 impl Work for Directory {}
 
 impl RecordFiles {
-    /// Creates the directory unless it has `ids`, and makes durable what a killed process has left. Returns the host's ids too.
+    /// Creates the directory unless it has `ids`, and makes durable what a killed process has left. Returns
+    /// the host's ids too.
     pub(super) fn open(dir: &Path, ids: Option<HostIds>) -> Result<(Self, HostIds), OpenError> {
         files::create_dir(dir)?;
         let open = || {

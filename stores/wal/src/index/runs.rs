@@ -1,6 +1,7 @@
 //! The runs of one group, delta-encoded.
 //!
-//! In a log of many busy groups, the frames of one group lie far apart, so each append starts a run. Such a run takes about 8 bytes here.
+//! In a log of many busy groups, the frames of one group lie far apart, so each append starts a run. Such a
+//! run takes about 8 bytes here.
 
 use std::ops::Range;
 
@@ -9,7 +10,8 @@ use openconsensus::Index;
 use super::{LiveBytes, Location, Run};
 use crate::frame::ALIGN;
 
-/// A block of this size is full. It bounds what a lookup decodes, and lies just below a capacity at which a `Vec` doubles.
+/// A block of this size is full. It bounds what a lookup decodes, and lies just below a capacity at which a
+/// `Vec` doubles.
 const BLOCK_BYTES: usize = 240;
 
 /// Runs in the order of their entries. They do not overlap, but may have gaps during recovery.

@@ -1,7 +1,9 @@
-//! Relocation: copies the live entries of the oldest segment to the end of the log, so that the segment can be removed.
+//! Relocation: copies the live entries of the oldest segment to the end of the log, so that the segment can
+//! be removed.
 //!
-//! Segments are removed oldest first. Without relocation, a group that retains 1 MiB in segment 1, for a follower that
-//! is down for a week, would pin everything that a thousand other groups write and purge in that week.
+//! Segments are removed oldest first. Without relocation, a group that retains 1 MiB in segment 1, for a
+//! follower that is down for a week, would pin everything that a thousand other groups write and purge in
+//! that week.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,10 +23,11 @@ use crate::space;
 const SPACE_AMPLIFICATION_MAX: u64 = 3;
 /// The multiple for a log that comes close to its share of the disk.
 const TIGHT_SPACE_AMPLIFICATION_MAX: u64 = 2;
-/// Such a log copies this many times as fast as its callers write, because it keeps growing while it moves segments that are all live.
+/// Such a log copies this many times as fast as its callers write, because it keeps growing while it moves
+/// segments that are all live.
 const TIGHT_PACE: u64 = 4;
-/// The log must also have more than this many full segments. Most entries are purged soon, so copying them earlier is
-/// wasted.
+/// The log must also have more than this many full segments. Most entries are purged soon, so copying them
+/// earlier is wasted.
 const SEGMENTS_MIN: usize = 3;
 /// The minimum budget of one relocation step.
 const STEP_BYTES_MIN: u64 = 256 << 10;
@@ -66,9 +69,9 @@ impl FullSegments {
 impl Writer {
     /// Runs one relocation step if the log is too large, and returns whether it did.
     ///
-    /// A step copies about as many bytes as were written since the previous one. Relocation therefore keeps up with any
-    /// write rate, and delays each request only briefly. The copies are fsynced before the index points at them, and so
-    /// before the old segment is released.
+    /// A step copies about as many bytes as were written since the previous one. Relocation therefore keeps
+    /// up with any write rate, and delays each request only briefly. The copies are fsynced before the index
+    /// points at them, and so before the old segment is released.
     pub(crate) fn relocate_step(&mut self) -> io::Result<bool> {
         let written = std::mem::take(&mut self.bytes_since_relocation);
         let Some(segment) = self.segment_to_relocate() else { return Ok(false) };
@@ -116,10 +119,11 @@ impl Writer {
         space::is_tight(self.full.bytes + self.active.bytes, self.pool.available_bytes())
     }
 
-    /// Relocation uses space before it frees any. Without a spare segment the disk may be full, so it leaves the
-    /// space to callers. But if writes take each spare as soon as it is ready, the log would grow without bound. So
-    /// after waiting for a whole segment, the writer prepares a spare itself. Callers wait for that, as they already
-    /// do for each new segment. A log that comes close to its share cannot wait that long.
+    /// Relocation uses space before it frees any. Without a spare segment the disk may be full, so it leaves
+    /// the space to callers. But if writes take each spare as soon as it is ready, the log would grow without
+    /// bound. So after waiting for a whole segment, the writer prepares a spare itself. Callers wait for
+    /// that, as they already do for each new segment. A log that comes close to its share cannot wait that
+    /// long.
     fn has_space_to_relocate(&mut self) -> bool {
         let active = self.active.id.number;
         let since = self.relocation.waits_since.unwrap_or(active);
@@ -134,8 +138,8 @@ impl Writer {
         lock(&self.shared.groups).range((from, Bound::Unbounded)).next().map(|(_, group)| group.clone())
     }
 
-    /// Stages up to about `budget` bytes of the live entries of `group` in `segment`. Returns whether relocation can
-    /// continue.
+    /// Stages up to about `budget` bytes of the live entries of `group` in `segment`. Returns whether
+    /// relocation can continue.
     fn relocate_group(
         &mut self,
         group: &Arc<Group>,

@@ -1,7 +1,7 @@
 //! Corruption of durable data: bytes are flipped, zeroed, misplaced or replaced by older ones.
 //!
-//! The log must either fail to open or return exactly what was stored. There is one exception: if the process was
-//! killed before it wrote a mark, its last write may be mistaken for a torn write and dropped.
+//! The log must either fail to open or return exactly what was stored. There is one exception: if the process
+//! was killed before it wrote a mark, its last write may be mistaken for a torn write and dropped.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -131,7 +131,8 @@ impl Stored {
         if first.sequence <= synced { Region::Synced } else { Region::Last }
     }
 
-    /// Whether `corrupted` still has a frame of the last write after a gap, so that recovery must report a torn write.
+    /// Whether `corrupted` still has a frame of the last write after a gap, so that recovery must report a
+    /// torn write.
     fn has_visible_torn_write(&self, corrupted: &Files) -> bool {
         let all = frames(corrupted).expect("a simulated disk can be read");
         let last = self.frames.iter().map(|frame| frame.synced).max().unwrap_or(0);
@@ -149,7 +150,8 @@ struct Outcomes {
 }
 
 impl Outcomes {
-    /// Opens and verifies the corrupt log, and records the outcome. Fails if that outcome is not allowed for `region`.
+    /// Opens and verifies the corrupt log, and records the outcome. Fails if that outcome is not allowed for
+    /// `region`.
     fn record(&mut self, stored: &Stored, region: Region, corrupted: Files) -> Result<(), String> {
         let disk = SimDisk::with(corrupted.clone());
         let verdict = verify(&disk);
@@ -287,8 +289,8 @@ fn detects_a_flip_in_every_byte_of_a_short_log() {
     assert!(outcomes.rejected[&Region::Synced] > 300, "{outcomes:?}");
 }
 
-/// Includes the loss of the last page of a closed log, which is detectable only because the mark is in a page of its
-/// own.
+/// Includes the loss of the last page of a closed log, which is detectable only because the mark is in a page
+/// of its own.
 #[test]
 fn detects_lost_stale_or_misplaced_sectors() {
     let mut outcomes = Outcomes::default();
@@ -343,8 +345,8 @@ fn detects_missing_truncated_or_replaced_segments() {
                 cases.push(("short", short));
             }
             for (what, files) in [("earlier", &stored.earlier), ("of another log", &other.files)] {
-                // If there is only one file, replacing it replaces the whole log, and nothing is left to compare it
-                // with.
+                // If there is only one file, replacing it replaces the whole log, and nothing is left to
+                // compare it with.
                 if stored.files.len() == 1 {
                     continue;
                 }
@@ -363,8 +365,9 @@ fn detects_missing_truncated_or_replaced_segments() {
                 let about = |error: String| format!("{name} is {what}:\n{error}");
                 if let Ok(opened) = open(&SimDisk::with(files), SEGMENT_BYTES) {
                     let found = &opened.found;
-                    // Losing a segment without live entries is harmless. An earlier copy of the last segment is undetectable,
-                    // because the log then is what it was at that time. So is the loss of the only file.
+                    // Losing a segment without live entries is harmless. An earlier copy of the last segment
+                    // is undetectable, because the log then is what it was at that time. So is the loss of
+                    // the only file.
                     let is_last = used.last() == Some(name) && (what == "earlier" || stored.files.len() == 1);
                     match stored.history.last().differs(found) {
                         None => {}
@@ -399,8 +402,8 @@ fn foreign_files_are_ignored_or_rejected() {
     );
 }
 
-/// In a zero-filled segment, a torn frame has unwritten zeros. A last frame that has none and fails its checksum is
-/// corrupt, even without a mark.
+/// In a zero-filled segment, a torn frame has unwritten zeros. A last frame that has none and fails its
+/// checksum is corrupt, even without a mark.
 #[test]
 fn complete_last_frame_with_wrong_checksum_is_corrupt() {
     let disk = SimDisk::default();

@@ -1,8 +1,8 @@
 //! An in-memory disk that simulates crashes, I/O errors and a full file system.
 //!
-//! The crash model is per sector. A file keeps the durable version of each sector and every version written since. A
-//! crash picks any of them, independently of other sectors. Likewise, a crash keeps or undoes each creation, rename and
-//! removal since the last fsync of the directory.
+//! The crash model is per sector. A file keeps the durable version of each sector and every version written
+//! since. A crash picks any of them, independently of other sectors. Likewise, a crash keeps or undoes each
+//! creation, rename and removal since the last fsync of the directory.
 
 mod content;
 mod crash;

@@ -26,8 +26,8 @@ fn used(seed: u64, calls: usize) -> Result<Used, String> {
     Ok(Used { disk, workload, history })
 }
 
-/// Makes up to `calls` calls, and stops at the first error. Returns that error and the number of acknowledged calls in
-/// the history.
+/// Makes up to `calls` calls, and stops at the first error. Returns that error and the number of acknowledged
+/// calls in the history.
 fn until_failure(used: &mut Used, calls: usize) -> Result<(Option<std::io::Error>, usize), String> {
     let Used { disk, workload, history } = used;
     let mut opened = match open(disk, workload.setting()) {
@@ -58,8 +58,8 @@ fn until_failure(used: &mut Used, calls: usize) -> Result<(Option<std::io::Error
     Ok((None, history.len()))
 }
 
-/// Checks recovery after an I/O error, for an immediate power loss and for a process restart. What the restart finds
-/// must survive a later power loss.
+/// Checks recovery after an I/O error, for an immediate power loss and for a process restart. What the
+/// restart finds must survive a later power loss.
 fn check_after_failure(used: &Used, acknowledged: usize, random: &mut Rng) -> Result<(), String> {
     let Used { disk, workload, history } = used;
     let point = disk.point();
@@ -114,7 +114,8 @@ fn io_error_stops_the_log_without_data_loss() {
     assert!(4 < failures, "{failures} calls failed");
 }
 
-/// If fsyncs lie, acknowledged writes can be lost. The log must still never return a state that it did not have.
+/// If fsyncs lie, acknowledged writes can be lost. The log must still never return a state that it did not
+/// have.
 #[test]
 fn lying_fsyncs_yield_a_past_state_or_an_error() {
     let (mut opens, mut rejections) = (0, 0);

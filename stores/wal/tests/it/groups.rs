@@ -243,7 +243,8 @@ fn unreadable_segment_is_kept_and_writes_continue() {
     block_on(lagging.append(entries(21..22, 1000), 0)).unwrap();
 }
 
-/// Relocation uses space before it frees any, so on a full disk it must not take the space that writes still have.
+/// Relocation uses space before it frees any, so on a full disk it must not take the space that writes still
+/// have.
 #[test]
 fn relocation_pauses_on_a_full_disk() {
     for before in 1..40 {
@@ -264,8 +265,8 @@ fn relocation_pauses_on_a_full_disk() {
     }
 }
 
-/// Each group purges all but the last entry of a large append. If the whole append still counted as live, relocation
-/// would never start.
+/// Each group purges all but the last entry of a large append. If the whole append still counted as live,
+/// relocation would never start.
 #[test]
 fn purged_entries_do_not_count_as_live() {
     let disk = SimDisk::default();
@@ -291,8 +292,8 @@ fn purged_entries_do_not_count_as_live() {
     }
 }
 
-/// A dropped group's queued write and its removal reach the writer in one batch. The removal must also delete that
-/// write.
+/// A dropped group's queued write and its removal reach the writer in one batch. The removal must also delete
+/// that write.
 #[test]
 fn removal_deletes_queued_writes() {
     let disk = SimDisk::default();

@@ -28,8 +28,8 @@ pub(crate) fn identity() -> Identity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) segment_bytes: usize,
-    /// Runs housekeeping on a background thread, as in production. Without it, the order of disk operations depends
-    /// only on the calls.
+    /// Runs housekeeping on a background thread, as in production. Without it, the order of disk operations
+    /// depends only on the calls.
     pub(crate) housekeeping_aside: bool,
 }
 

@@ -70,8 +70,8 @@ fn failed_segment_removal_is_retried() {
     }
 }
 
-/// On a full copy-on-write file system, even recycling a segment fails. The segment must then be deleted, or a purge
-/// would free nothing.
+/// On a full copy-on-write file system, even recycling a segment fails. The segment must then be deleted, or
+/// a purge would free nothing.
 #[test]
 fn failed_recycling_deletes_the_segment() {
     for number in 1..4 {
@@ -95,8 +95,8 @@ fn failed_recycling_deletes_the_segment() {
     }
 }
 
-/// If the writer panics, the lock must be held until the housekeeping thread exits. Otherwise that thread could change
-/// the files of another process that opens the log.
+/// If the writer panics, the lock must be held until the housekeeping thread exits. Otherwise that thread
+/// could change the files of another process that opens the log.
 #[test]
 fn lock_is_held_until_all_threads_exit() {
     let disk = SimDisk::default();

@@ -12,8 +12,8 @@ use crate::workload::Workload;
 
 const SEGMENT_BYTES: usize = 65_536;
 
-/// The last frame ends just before the end of its segment, and there is no spare. Recovery must not wait for a new
-/// segment, because the housekeeping thread starts only afterwards.
+/// The last frame ends just before the end of its segment, and there is no spare. Recovery must not wait for
+/// a new segment, because the housekeeping thread starts only afterwards.
 #[test]
 fn opens_with_a_nearly_full_last_segment() {
     let aside = Setting { segment_bytes: SEGMENT_BYTES, housekeeping_aside: true };
@@ -35,8 +35,8 @@ fn opens_with_a_nearly_full_last_segment() {
     }
 }
 
-/// Client values can imitate frame headers that claim huge bodies, and they persist in recycled segments. Checksumming
-/// each claimed body would make recovery quadratic.
+/// Client values can imitate frame headers that claim huge bodies, and they persist in recycled segments.
+/// Checksumming each claimed body would make recovery quadratic.
 #[test]
 fn fake_headers_in_values_do_not_slow_recovery() {
     let disk = SimDisk::default();

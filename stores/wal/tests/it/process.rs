@@ -37,8 +37,8 @@ fn files_are_readable_only_by_their_owner() {
     }
 }
 
-/// Re-executes the test `name` with a limit of 64 descriptors. There it runs `work` in a new directory, and returns `None`. The
-/// parent process gets that directory.
+/// Re-executes the test `name` with a limit of 64 descriptors. There it runs `work` in a new directory, and
+/// returns `None`. The parent process gets that directory.
 fn with_few_descriptors(name: &str, work: fn(&Path)) -> Option<tempfile::TempDir> {
     const DIR_VARIABLE: &str = "OPENCONSENSUS_TEST_FOLDER";
     if let Ok(log_dir) = std::env::var(DIR_VARIABLE) {

@@ -28,8 +28,9 @@ fn segment_mibs(disk: &SimDisk) -> Vec<u64> {
     names.map(|name| disk.bytes(&name).len() as u64 / MIB).collect()
 }
 
-/// Three groups are idle, and have `idle` entries each. A fourth compacts as a host makes it, once all entries exceed a tenth of
-/// their space. Returns the most that the files took, and the bytes that were written for each one appended.
+/// Three groups are idle, and have `idle` entries each. A fourth compacts as a host makes it, once all
+/// entries exceed a tenth of their space. Returns the most that the files took, and the bytes that were
+/// written for each one appended.
 ///
 /// The segments have the same proportion to the disk as the default ones to 256 MiB.
 fn peak_and_amplification(disk: &SimDisk, share_of: u64, idle: u64) -> (u64, f64) {

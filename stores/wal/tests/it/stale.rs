@@ -58,9 +58,9 @@ fn as_recycled(mut files: BTreeMap<String, Vec<u8>>) -> BTreeMap<String, Vec<u8>
     files
 }
 
-/// Tears the last write in `files`: its final frame survives, and the `lost` frames before it do not. After recovery,
-/// appends two entries after index `last` in one frame, for a range of frame sizes. After a kill, the log must end with
-/// exactly those entries.
+/// Tears the last write in `files`: its final frame survives, and the `lost` frames before it do not. After
+/// recovery, appends two entries after index `last` in one frame, for a range of frame sizes. After a kill,
+/// the log must end with exactly those entries.
 fn check(files: BTreeMap<String, Vec<u8>>, lost: usize, last: Index) {
     check_files(as_recycled(files.clone()), lost, last, false);
     check_files(files, lost, last, true);

@@ -1,4 +1,5 @@
-//! `WalGroups`: what it asks of the application, and which directories it rejects. `examples/sqlite-groups` tests it with power loss.
+//! `WalGroups`: what it asks of the application, and which directories it rejects. `examples/sqlite-groups`
+//! tests it with power loss.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

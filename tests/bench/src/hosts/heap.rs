@@ -35,10 +35,11 @@ struct IdleHeap {
 }
 
 impl Hosts {
-    /// Measures new groups. Needs the [`CountingAllocator`](crate::CountingAllocator) and an otherwise idle process.
+    /// Measures new groups. Needs the [`CountingAllocator`](crate::CountingAllocator) and an otherwise idle
+    /// process.
     ///
-    /// `counting` must be older than the hosts. Their logs free buffers that they allocated at their start, which would
-    /// make the growth of the heap negative.
+    /// `counting` must be older than the hosts. Their logs free buffers that they allocated at their start,
+    /// which would make the growth of the heap negative.
     async fn idle_heap(&self, counting: &Counting, usage: Usage) -> Result<IdleHeap, Failure> {
         // Other groups first grow the buffers that belong to the hosts.
         let first = 1 + usage.groups_at_once;
@@ -59,8 +60,8 @@ impl Hosts {
         stream::iter(groups).map(|group| self.bootstrap(group)).buffered(16).try_collect().await
     }
 
-    /// Returns the heap size once all replicas have quiesced and it has not shrunk for 1.5 s. A worker frees buffers up
-    /// to a second late.
+    /// Returns the heap size once all replicas have quiesced and it has not shrunk for 1.5 s. A worker frees
+    /// buffers up to a second late.
     async fn quiesced_bytes(&self, counting: &Counting) -> Result<u64, Failure> {
         const SAMPLES: u64 = 15;
         let (mut least, mut samples) = (u64::MAX, 0);

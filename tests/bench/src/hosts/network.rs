@@ -1,4 +1,5 @@
-//! A network of channels. As with gRPC, each pair of hosts has an urgent and a bulk lane, which all groups share.
+//! A network of channels. As with gRPC, each pair of hosts has an urgent and a bulk lane, which all groups
+//! share.
 
 use std::future::{Future, ready};
 

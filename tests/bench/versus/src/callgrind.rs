@@ -1,4 +1,5 @@
-//! Counts the instructions and other events of all threads of a process, between its calls of [`begin`] and [`end`].
+//! Counts the instructions and other events of all threads of a process, between its calls of [`begin`] and
+//! [`end`].
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -56,7 +57,8 @@ pub fn begin() -> Result<(), Failure> {
         .stdout(Stdio::null())
         .spawn()
         .map_err(|error| format!("vgdb, a part of valgrind, does not run: {error}"))?;
-    // Valgrind serves the request only while the program runs. To interrupt a blocked one, vgdb would need ptrace.
+    // Valgrind serves the request only while the program runs. To interrupt a blocked one, vgdb would need
+    // ptrace.
     while vgdb.try_wait()?.is_none() {
         std::thread::yield_now();
     }

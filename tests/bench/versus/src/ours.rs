@@ -226,8 +226,8 @@ impl Client for Raft<Types> {
     }
 }
 
-/// [`Nodes`] that apply in tasks, and whose clients each write in a session of their own. With `ROWS`, the state
-/// machines store the rows of each batch.
+/// [`Nodes`] that apply in tasks, and whose clients each write in a session of their own. With `ROWS`, the
+/// state machines store the rows of each batch.
 pub struct SessionNodes<const ROWS: bool>(Nodes<true>);
 
 impl<const ROWS: bool> Cluster for SessionNodes<ROWS> {

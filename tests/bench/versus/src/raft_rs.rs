@@ -83,8 +83,8 @@ impl Storage for Log {
     }
 }
 
-/// Persists and applies a node's `Ready`, and returns the messages in sending order. `apply` receives the committed
-/// entries in order, including the no-op entries of new leaders.
+/// Persists and applies a node's `Ready`, and returns the messages in sending order. `apply` receives the
+/// committed entries in order, including the no-op entries of new leaders.
 pub fn handle_ready(node: &mut RawNode<Log>, mut apply: impl FnMut(Vec<Entry>)) -> [Vec<Message>; 3] {
     let mut ready = node.ready();
     let messages = ready.take_messages();

@@ -1,4 +1,5 @@
-//! Follows the guide's steps that move a stopped raft-rs cluster in place, onto engines and without async code.
+//! Follows the guide's steps that move a stopped raft-rs cluster in place, onto engines and without async
+//! code.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -134,7 +135,8 @@ fn report_all(replicas: &mut BTreeMap<u64, Replica>) -> Vec<ReplicaReport<Types>
     replicas.iter_mut().map(|(id, replica)| replica.report(*id)).collect()
 }
 
-/// Starts the nodes `running`, writes `rows` through node 1, and stops them once they have applied the leader's whole log.
+/// Starts the nodes `running`, writes `rows` through node 1, and stops them once they have applied the
+/// leader's whole log.
 fn run_raft_rs(replicas: &mut BTreeMap<u64, Replica>, running: &[u64], rows: std::ops::Range<u8>) {
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut nodes = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Directories that `FileSnapshots` of each release wrote open intact, reach a peer, and accept a new snapshot.
+//! Directories that `FileSnapshots` of each release wrote open intact, reach a peer, and accept a new
+//! snapshot.
 
 use std::path::Path;
 use std::{fs, io};

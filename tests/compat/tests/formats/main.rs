@@ -1,4 +1,5 @@
-//! Bytes that a release wrote still decode to the same values, and those values still encode to the same bytes.
+//! Bytes that a release wrote still decode to the same values, and those values still encode to the same
+//! bytes.
 
 mod bank;
 mod byte_form;
@@ -21,7 +22,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-/// Asserts that `encoded` equals the golden file, which has one hexadecimal record a line, and returns the file's records.
+/// Asserts that `encoded` equals the golden file, which has one hexadecimal record a line, and returns the
+/// file's records.
 ///
 /// With `RECORD` set, a missing file is created. An existing file is never overwritten.
 fn golden(name: &str, encoded: &[Vec<u8>]) -> Vec<Bytes> {

@@ -15,7 +15,8 @@ use serde_json::json;
 
 use crate::golden;
 
-/// Two full voters in two required zones, and a witness. Only a leader creates such a value, so it comes from JSON.
+/// Two full voters in two required zones, and a witness. Only a leader creates such a value, so it comes from
+/// JSON.
 fn membership() -> Membership<Kv> {
     let mut fields = json!(Membership::<Kv>::of_voters((1..=3).map(|id| (id, format!("h:{id}"))).collect()));
     fields["stores"] = json!({ "1": StoreId::new(1), "2": StoreId::new(2), "3": StoreId::of_witness(3) });

@@ -1,4 +1,5 @@
-//! In the client and admin schemas, released methods, fields and enum values keep their names, types and numbers.
+//! In the client and admin schemas, released methods, fields and enum values keep their names, types and
+//! numbers.
 
 use std::collections::BTreeSet;
 

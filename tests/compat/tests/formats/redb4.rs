@@ -1,4 +1,5 @@
-//! The tables that redb 4 wrote open whole, or are rejected unchanged until the application declares their encoding.
+//! The tables that redb 4 wrote open whole, or are rejected unchanged until the application declares their
+//! encoding.
 
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};

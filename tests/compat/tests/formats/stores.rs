@@ -26,7 +26,8 @@ use crate::msgpack::Shape;
 
 const RELEASES: [&str; 9] =
     ["6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658", "0fd09305"];
-/// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of its only run.
+/// The last term in the data. One node of each kind shut down after every term, and one crashed at the end of
+/// its only run.
 const TERMS: u64 = 6;
 /// The snapshot covers this term, and the log is purged up to the one before.
 const SNAPSHOT_TERM: u64 = 3;
@@ -217,7 +218,8 @@ async fn check_flushed<L: RaftLogStorage<Bank>, M: Machine>(name: &str, open: im
     }
 }
 
-/// `flushed` is the last term that a shutdown leaves in the state. After the crash, the state is that of the snapshot.
+/// `flushed` is the last term that a shutdown leaves in the state. After the crash, the state is that of the
+/// snapshot.
 fn check<L: RaftLogStorage<Bank>, M: Machine>(name: &str, flushed: u64, open: impl Fn(&Path) -> (L, M)) {
     if record(name, &open) {
         return;

@@ -1,4 +1,5 @@
-//! Messages between peers through serde, for an application's own transport, and what becomes of those of other releases.
+//! Messages between peers through serde, for an application's own transport, and what becomes of those of
+//! other releases.
 
 use std::fmt::Debug;
 

@@ -22,7 +22,8 @@ const RELEASES: [&str; 10] = [
     "ab677ea", "6790a9c", "df0c0f0", "c7a456d", "4aa9991", "5a74f3f", "d9c9af3", "207718a", "7e23658",
     "0fd09305",
 ];
-/// The releases before and after these have all their formats and kinds of directories, so the default tier omits these.
+/// The releases before and after these have all their formats and kinds of directories, so the default tier
+/// omits these.
 const SUPERSEDED: [&str; 3] = ["d9c9af3", "207718a", "7e23658"];
 
 /// The releases from `first` on: the superseded ones if `SUPERSEDED_DATA` is set, and otherwise the rest.
@@ -222,8 +223,8 @@ async fn check_deployment(release: &str) {
     assert_eq!(run("export").await, format!("a\t1\n{expected}z\t2\n"));
 }
 
-/// Checks the two replicas and the witness of the program `name`, and its plain and compressed backups. Each of `reads` is a command
-/// and its output without white space.
+/// Checks the two replicas and the witness of the program `name`, and its plain and compressed backups. Each
+/// of `reads` is a command and its output without white space.
 async fn check_zones(directory: &Path, name: &str, reads: &[(String, String)], write: &str) {
     let (program, peers) = (&Program::from_env(&name.to_uppercase(), directory), ADDRESSES.join(","));
     let run = async |args: &str| {

@@ -163,7 +163,8 @@ impl<'a> Cluster<'a> {
         self.admin.pause_elections(&self.addresses[third], false).await.unwrap();
     }
 
-    /// Ends `load`, and checks with the commands of `program` that each node has exactly the acknowledged pairs.
+    /// Ends `load`, and checks with the commands of `program` that each node has exactly the acknowledged
+    /// pairs.
     async fn assert_holds(&self, program: &Program, load: Load) {
         let expected = load.finish().await;
         let expected: String =

@@ -1,5 +1,6 @@
-//! Runs the runtime conformance suite and the cluster test with the feature `single-threaded`: on a `LocalSet`, on smol
-//! and in the simulator. It is a program because the test targets depend on the gRPC transport, which needs `Send`.
+//! Runs the runtime conformance suite and the cluster test with the feature `single-threaded`: on a
+//! `LocalSet`, on smol and in the simulator. It is a program because the test targets depend on the gRPC
+//! transport, which needs `Send`.
 
 #[path = "check_runtimes/real_time.rs"]
 mod real_time;

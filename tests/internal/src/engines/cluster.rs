@@ -43,7 +43,8 @@ pub struct Cluster {
     pub now: Instant,
     /// The safety oracle.
     pub oracle: Oracle,
-    /// Whether [advisory](super::is_advisory) messages are sent. By default they are lost, which keeps them out of scripted exchanges.
+    /// Whether [advisory](super::is_advisory) messages are sent. By default they are lost, which keeps them
+    /// out of scripted exchanges.
     pub sends_advisories: bool,
     pub(super) config: ValidConfig,
     /// The messages in flight, oldest first.
@@ -79,8 +80,8 @@ impl Cluster {
         cluster
     }
 
-    /// Voters with store ids, one for each letter of `layout`, which is its zone. A capital letter is a witness. A commit requires
-    /// `commit_zones` zones; with 0, the members have none.
+    /// Voters with store ids, one for each letter of `layout`, which is its zone. A capital letter is a
+    /// witness. A commit requires `commit_zones` zones; with 0, the members have none.
     pub fn with_layout(layout: &str, commit_zones: u32, config: Config) -> Self {
         let letters: BTreeMap<u64, char> = (1..).zip(layout.chars()).collect();
         let plain = Membership::of_voters(super::nodes(letters.keys().copied()));
@@ -95,8 +96,8 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes whose logs have entries of these terms, as in the figures of the paper. Nothing but the membership at index
-    /// 1 is known to be committed. Every node is in the term of its last entry.
+    /// Nodes whose logs have entries of these terms, as in the figures of the paper. Nothing but the
+    /// membership at index 1 is known to be committed. Every node is in the term of its last entry.
     pub fn with_logs(voters: u64, logs: &[(u64, &[Term])]) -> Self {
         let mut cluster = Self::empty(Config::default());
         cluster.place_logs(voters, logs);
@@ -140,8 +141,8 @@ impl Cluster {
         self.restart(id);
     }
 
-    /// Adds, without starting them, the nodes of a group that was split off with `state`. They run on hosts, and node 1
-    /// is the first leader.
+    /// Adds, without starting them, the nodes of a group that was split off with `state`. They run on hosts,
+    /// and node 1 is the first leader.
     pub fn place_split_off(&mut self, state: &Image) {
         self.may_quiesce = true;
         self.oracle.saw_split_off(&state.applied, 1);
@@ -337,8 +338,8 @@ impl Cluster {
         request
     }
 
-    /// Responds at once to the identity requests of node `id`, even for nodes that do not exist. Most tests are not
-    /// about identity.
+    /// Responds at once to the identity requests of node `id`, even for nodes that do not exist. Most tests
+    /// are not about identity.
     pub fn introduce_newcomers(&mut self, id: u64) {
         let is_identity_request = |envelope: &Letter| {
             envelope.from == id && matches!(envelope.body(), Some(Body::IdentityRequest { .. }))
@@ -377,8 +378,8 @@ impl Cluster {
 
     // ---- common steps
 
-    /// Elects `id` and commits its first entry on all reachable nodes. Skips an election timeout first, so that a
-    /// current leader does not block the election.
+    /// Elects `id` and commits its first entry on all reachable nodes. Skips an election timeout first, so
+    /// that a current leader does not block the election.
     pub fn elect(&mut self, id: u64) {
         self.skip(ELECTION_TIMEOUT_MS);
         self.step(id, Input::ForceCampaign);
@@ -386,7 +387,8 @@ impl Cluster {
         assert!(self.is_leader(id), "node {id} was not elected: {:#?}", self.metrics(id));
     }
 
-    /// Like [`elect`](Self::elect), with up to five campaigns, because the node may have to learn a higher term first.
+    /// Like [`elect`](Self::elect), with up to five campaigns, because the node may have to learn a higher
+    /// term first.
     pub fn elect_until(&mut self, id: u64) {
         for _ in 0..5 {
             self.skip(ELECTION_TIMEOUT_MS);

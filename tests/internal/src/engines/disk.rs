@@ -30,7 +30,8 @@ impl Disk {
         self.carry_out_parts(write, usize::MAX);
     }
 
-    /// The number of parts in a write: one each for the hard state, the truncation, the purge and every entry.
+    /// The number of parts in a write: one each for the hard state, the truncation, the purge and every
+    /// entry.
     pub fn parts_of(write: &LogWrite<Test>) -> usize {
         usize::from(write.hard_state.is_some())
             + usize::from(write.truncate.is_some())

@@ -142,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Completes one job of the disk or the state machine, and notifies the engine. Returns `false` if none is ready.
+    /// Completes one job of the disk or the state machine, and notifies the engine. Returns `false` if none
+    /// is ready.
     fn work(&mut self, id: u64) -> bool {
         let node = self.node_mut(id);
         if !node.is_disk_slow && !node.writes.is_empty() {
@@ -226,7 +227,8 @@ impl Cluster {
         self.oracle.check(&self.nodes);
     }
 
-    /// Completes all writes of a slow disk, and notifies the engine of the last one only. Returns their number.
+    /// Completes all writes of a slow disk, and notifies the engine of the last one only. Returns their
+    /// number.
     pub fn complete_all_writes_at_once(&mut self, id: u64) -> usize {
         let node = self.node_mut(id);
         let writes: Vec<_> = node.writes.drain(..).collect();

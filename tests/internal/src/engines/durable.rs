@@ -55,7 +55,8 @@ impl Durable<'_> {
             Body::IdentityResponse { request_id: Some(_), who, .. } => {
                 (who.store == self.disk.hard_state.store, "its store id")
             }
-            // Requests, rejections, pre-votes, reports and facts about the past: a crash of the sender falsifies none.
+            // Requests, rejections, pre-votes, reports and facts about the past: a crash of the sender
+            // falsifies none.
             Body::VoteRequest { .. }
             | Body::VoteResponse { .. }
             | Body::AppendResponse { .. }

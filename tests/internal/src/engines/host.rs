@@ -35,13 +35,15 @@ impl Host {
         }
     }
 
-    /// For a quiesced node, the input that says when its leader's host was last heard. Step it before any other input.
+    /// For a quiesced node, the input that says when its leader's host was last heard. Step it before any
+    /// other input.
     pub fn news(&self, engine: &Engine<Test>) -> Option<Input<Test>> {
         let leader = engine.leader().filter(|_| engine.is_resting())?;
         Some(Input::LeaderHostHeartbeat { at: self.beats.heard(leader)? })
     }
 
-    /// Call after taking effects, to track whether the node is quiesced. Returns whether it has just quiesced.
+    /// Call after taking effects, to track whether the node is quiesced. Returns whether it has just
+    /// quiesced.
     pub fn look(&mut self, now: Instant, engine: &Engine<Test>) -> bool {
         if self.is_watching == engine.is_resting() {
             return false;

@@ -96,8 +96,8 @@ impl Letter {
     }
 }
 
-/// Whether `body` is a health report, or a notice of a leadership transfer or its acknowledgement. These are never needed for safety or
-/// for an election.
+/// Whether `body` is a health report, or a notice of a leadership transfer or its acknowledgement. These are
+/// never needed for safety or for an election.
 pub fn is_advisory(body: &Body<Test>) -> bool {
     matches!(
         body,
@@ -137,7 +137,8 @@ impl Cluster {
         self.cut.clear();
     }
 
-    /// Removes and returns the messages in flight that satisfy `matches`. They are lost unless the test delivers them.
+    /// Removes and returns the messages in flight that satisfy `matches`. They are lost unless the test
+    /// delivers them.
     pub fn intercept(&mut self, matches: impl Fn(&Letter) -> bool) -> Vec<Letter> {
         let in_flight = std::mem::take(&mut self.in_flight).into_iter();
         let (taken, kept): (Vec<Letter>, Vec<Letter>) = in_flight.partition(|envelope| matches(envelope));

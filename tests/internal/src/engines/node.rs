@@ -182,7 +182,8 @@ impl Node {
         Ok(())
     }
 
-    /// Steps the engine if it is running. A quiesced one first learns when its host last heard from the leader's.
+    /// Steps the engine if it is running. A quiesced one first learns when its host last heard from the
+    /// leader's.
     pub fn step(&mut self, now: Instant, input: Input<Test>) {
         let Some(engine) = &mut self.engine else { return };
         if let Some(news) = self.host.as_ref().and_then(|host| host.news(engine)) {

@@ -31,8 +31,8 @@ use quorums::check_intersection;
 use super::node::Node;
 use super::{Disk, Test};
 
-/// Records what nodes do, and panics on a safety violation. Each entry is checked once, when it is new, so the cost of
-/// a step does not grow with the logs.
+/// Records what nodes do, and panics on a safety violation. Each entry is checked once, when it is new, so
+/// the cost of a step does not grow with the logs.
 #[derive(Debug, Default)]
 pub struct Oracle {
     leaders: BTreeMap<Term, u64>,
@@ -83,7 +83,8 @@ struct Seen {
 }
 
 impl Oracle {
-    /// Records a group that was split off with `state`. The split counts as a vote of all its voters for `leader`.
+    /// Records a group that was split off with `state`. The split counts as a vote of all its voters for
+    /// `leader`.
     pub fn saw_split_off(&mut self, state: &AppliedState<Test>, leader: u64) {
         let MembershipAt { log_id, membership } = &state.membership;
         self.entries.insert(*log_id, (LogId::ZERO, Payload::Membership(membership.clone())));
@@ -122,8 +123,8 @@ impl Oracle {
         self.leaders.last_key_value().map(|(term, leader)| (*term, *leader))
     }
 
-    /// Checks a restarted node. Its commit and applied indexes may have dropped, but its vote and its acknowledged
-    /// entries must have survived.
+    /// Checks a restarted node. Its commit and applied indexes may have dropped, but its vote and its
+    /// acknowledged entries must have survived.
     pub fn restarted(&mut self, node: &Node) {
         self.seen.remove(&node.id);
         self.leaderships.remove(&node.id);
@@ -150,8 +151,8 @@ impl Oracle {
         self.seen.remove(&id);
     }
 
-    /// Checks a node's leadership events. Each leadership starts and stops exactly once, in term order, and becomes
-    /// ready only once the first entry of its term is applied. Returns the number that became ready.
+    /// Checks a node's leadership events. Each leadership starts and stops exactly once, in term order, and
+    /// becomes ready only once the first entry of its term is applied. Returns the number that became ready.
     pub fn saw_leadership(&mut self, id: u64, engine: &Engine<Test>, events: &[LeadershipEvent]) -> u64 {
         let leaderships = self.leaderships.entry(id).or_default();
         let mut ready = 0;
@@ -217,8 +218,8 @@ impl Oracle {
         }
     }
 
-    /// Log Matching (5.3): entries with the same index and term have the same payload and the same predecessor, and so
-    /// by induction the same prefix. Checks the entries of `log` from index `from` on.
+    /// Log Matching (5.3): entries with the same index and term have the same payload and the same
+    /// predecessor, and so by induction the same prefix. Checks the entries of `log` from index `from` on.
     pub fn saw_entries(&mut self, log: &Disk, from: Index) {
         for index in from.max(log.purged.index + 1)..=log.last().index {
             let before = log.id_at(index - 1).expect("the log is contiguous");
@@ -229,8 +230,8 @@ impl Oracle {
         }
     }
 
-    /// Leader Append-Only (5.3): a leader never truncates its log. Also checks that a purge stays within the snapshot.
-    /// `write` must already be in the node's `view`.
+    /// Leader Append-Only (5.3): a leader never truncates its log. Also checks that a purge stays within the
+    /// snapshot. `write` must already be in the node's `view`.
     pub fn saw_write(&mut self, node: &Node, write: &LogWrite<Test>) {
         if let (RoleName::Leader, Some(from)) = (node.engine().role(), write.truncate) {
             panic!("Leader Append-Only (5.3): leader {} truncates its log from {from}", node.id);
@@ -333,8 +334,8 @@ impl Oracle {
         self.seen.insert(id, Seen { term, committed, applied, commands, membership, matched });
     }
 
-    /// Checks a new leader: Election Safety (5.2), votes from a quorum of its effective membership, and Leader
-    /// Completeness (5.4).
+    /// Checks a new leader: Election Safety (5.2), votes from a quorum of its effective membership, and
+    /// Leader Completeness (5.4).
     fn check_elected(&mut self, leader: &Node, term: Term) {
         let id = leader.id;
         let known = *self.leaders.entry(term).or_insert(id);
@@ -356,9 +357,9 @@ impl Oracle {
         }
     }
 
-    /// Checks the entries that `node` has committed since index `before`: no node has committed another entry at their
-    /// index, and a quorum has them durably. `prior_membership` is the node's effective membership before its last
-    /// step.
+    /// Checks the entries that `node` has committed since index `before`: no node has committed another entry
+    /// at their index, and a quorum has them durably. `prior_membership` is the node's effective membership
+    /// before its last step.
     fn check_committed(
         &mut self,
         node: &Node,
@@ -369,8 +370,8 @@ impl Oracle {
         let committed = node.engine().committed();
         let mut next = node.view.id_at(committed);
         assert!(next.is_some(), "node {} lacks committed {committed}", node.id);
-        // Follow the recorded predecessors, because the earliest entries may have been applied and purged in the same
-        // step.
+        // Follow the recorded predecessors, because the earliest entries may have been applied and purged in
+        // the same step.
         let mut new = Vec::new();
         while let Some(id) = next.filter(|id| before < id.index) {
             match self.committed_at(id.index) {
@@ -403,7 +404,8 @@ impl Oracle {
                 .is_quorum(|voter| nodes.get(&voter).is_some_and(|node| self.has_had(membership, node, id)))
         };
         let membership = node.engine().membership();
-        // A leader may commit under one membership and append the next in the same step, so either quorum is enough.
+        // A leader may commit under one membership and append the next in the same step, so either quorum is
+        // enough.
         let before = match self.payload_of(prior_membership) {
             Some(Payload::Membership(before)) => before,
             _ => membership,
@@ -432,8 +434,8 @@ impl Oracle {
         self.seen.entry(node.id).or_default().commands = commands;
     }
 
-    /// State Machine Safety (5.4.3): every node applies exactly the committed commands, in order. Skips the first
-    /// `compared` commands, and returns the number checked in total.
+    /// State Machine Safety (5.4.3): every node applies exactly the committed commands, in order. Skips the
+    /// first `compared` commands, and returns the number checked in total.
     fn check_applied(&self, node: &Node, compared: usize) -> usize {
         let commands = &node.machine.commands;
         let compared = if commands.len() < compared { 0 } else { compared };
@@ -489,7 +491,8 @@ impl Oracle {
         self.lost.push(Lost { id: node.id, disk: node.disk.clone(), snapshot: node.snapshot_index() });
     }
 
-    /// Whether the entry is durable in the store that `membership` lists for `node`, or was until that store was lost.
+    /// Whether the entry is durable in the store that `membership` lists for `node`, or was until that store
+    /// was lost.
     fn has_had(&self, membership: &Membership<Test>, node: &Node, id: LogId) -> bool {
         let store = membership.store(node.id).unwrap_or(node.disk.hard_state.store);
         if store == node.disk.hard_state.store {
@@ -500,8 +503,8 @@ impl Oracle {
         lost.any(|lost| id.index <= lost.snapshot || lost.disk.covers(id))
     }
 
-    /// Checks a leader's match indexes: each is durable on the peer, and none decreases while the peer still has that
-    /// entry.
+    /// Checks a leader's match indexes: each is durable on the peer, and none decreases while the peer still
+    /// has that entry.
     fn check_matched(&self, leader: &Node, nodes: &BTreeMap<u64, Node>, seen: &mut BTreeMap<u64, Index>) {
         for peer in nodes.values() {
             let Some(matched) = leader.engine().matched(peer.id) else {

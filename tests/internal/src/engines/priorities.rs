@@ -1,4 +1,5 @@
-//! The election priorities of [`Test`](super::Test). Its nodes carry no data, so a table per thread holds them.
+//! The election priorities of [`Test`](super::Test). Its nodes carry no data, so a table per thread holds
+//! them.
 
 use std::cell::Cell;
 

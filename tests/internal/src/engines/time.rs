@@ -39,8 +39,9 @@ impl Cluster {
         panic!("timers fire endlessly:\n{}", self.describe());
     }
 
-    /// Congests the links from `leader` to `peers` until an election timeout after it has stepped down, when its own timer would expire
-    /// long before theirs. The links lose appends, and carry a third of the heartbeats. Then the queued messages arrive.
+    /// Congests the links from `leader` to `peers` until an election timeout after it has stepped down, when
+    /// its own timer would expire long before theirs. The links lose appends, and carry a third of the
+    /// heartbeats. Then the queued messages arrive.
     ///
     /// # Panics
     ///

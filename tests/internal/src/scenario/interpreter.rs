@@ -46,8 +46,8 @@ pub(super) struct Interpreter {
     /// The nodes whose disk has failed permanently.
     pub(super) failed: BTreeSet<u64>,
     pub(super) requests: Vec<Request>,
-    /// Nodes that are declared but not started. The next non-setup command starts them together, because their logs are
-    /// consistent only as a whole.
+    /// Nodes that are declared but not started. The next non-setup command starts them together, because
+    /// their logs are consistent only as a whole.
     pub(super) placed: BTreeSet<u64>,
     printed: Printed,
     /// The output of the current command.
@@ -233,7 +233,8 @@ pub(super) fn membership_of(members: &Members) -> Result<Membership<Test>> {
             "one voter changes in one step: write the membership that it leads to",
         );
     }
-    // Only an engine can create a joint membership, so elect a leader of the outgoing voters and request the change.
+    // Only an engine can create a joint membership, so elect a leader of the outgoing voters and request the
+    // change.
     let before = Membership::new(members.outgoing.clone(), nodes).expect("every voter is a member");
     let mut cluster = Cluster::empty(Config::default());
     for id in members.all() {

@@ -7,7 +7,8 @@ use crate::engines::Letter;
 use super::show;
 use super::words::{Result, Words, invalid, link, numbers};
 
-/// A filter on messages. A message must match one item of each category that is given. An empty selection matches all.
+/// A filter on messages. A message must match one item of each category that is given. An empty selection
+/// matches all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Selection {
     /// Positions among the messages in flight, from 1.

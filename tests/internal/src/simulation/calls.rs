@@ -1,6 +1,6 @@
-//! The clients that call a cluster under [lasting faults](super::lasting): when they were last served, and the oracle that every call
-//! gets a response in bounded time, unless the disk or the state machine of the called node is slow, or a write waits
-//! its turn on a leader that commits slowly.
+//! The clients that call a cluster under [lasting faults](super::lasting): when they were last served, and
+//! the oracle that every call gets a response in bounded time, unless the disk or the state machine of the
+//! called node is slow, or a write waits its turn on a leader that commits slowly.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,8 @@ impl Calls {
         }
     }
 
-    /// Each client reads from its node. It writes there too or, if that node would not forward the write, to the leader that it names.
+    /// Each client reads from its node. It writes there too or, if that node would not forward the write, to
+    /// the leader that it names.
     pub(super) fn submit(&mut self, planner: &mut Planner, world: &mut World) {
         let mut targets: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for node in self.writing_since_us.keys().copied() {

@@ -13,7 +13,8 @@ use super::sabotage::Sabotage;
 /// With at least this many seeds, every [`Count`](super::Count) is expected to be nonzero.
 pub const CAMPAIGN_SEEDS_MIN: u64 = 200;
 
-/// With at least this many seeds, every pair of features that can meet is expected to be exercised in one run.
+/// With at least this many seeds, every pair of features that can meet is expected to be exercised in one
+/// run.
 pub const PAIR_SEEDS_MIN: u64 = 2_000;
 
 /// The combined result of many runs.
@@ -30,8 +31,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// The labels of the counts that are still zero, which means that the simulator no longer exercises something.
-    /// Empty below [`CAMPAIGN_SEEDS_MIN`] runs.
+    /// The labels of the counts that are still zero, which means that the simulator no longer exercises
+    /// something. Empty below [`CAMPAIGN_SEEDS_MIN`] runs.
     pub fn missing(&self) -> Vec<&'static str> {
         if self.runs < CAMPAIGN_SEEDS_MIN { Vec::new() } else { self.coverage.missing() }
     }

@@ -1,8 +1,8 @@
 //! The simulated clients, and the oracle that checks the responses they get.
 //!
 //! - Each request gets exactly one response, unless its node crashes.
-//! - A command that is reported as applied is committed, and only once. One that is reported as rejected or dropped is
-//!   never committed.
+//! - A command that is reported as applied is committed, and only once. One that is reported as rejected or
+//!   dropped is never committed.
 //! - A read sees every entry that was committed before the read was requested.
 //! - A membership change, transfer or snapshot that is reported as done has really happened.
 
@@ -308,7 +308,8 @@ impl Clients {
         }
     }
 
-    /// Resolves the writes and reads that wait for the consecutive entries `applied`, which `node` has just applied.
+    /// Resolves the writes and reads that wait for the consecutive entries `applied`, which `node` has just
+    /// applied.
     pub(super) fn on_applied(&mut self, node: u64, applied: &[LogId], coverage: &mut Coverage) {
         let (Some(first), Some(last)) = (applied.first(), applied.last()) else { return };
         let mut open = std::mem::take(&mut self.clients[node as usize].appended);
@@ -367,8 +368,8 @@ impl Clients {
         }
     }
 
-    /// A snapshot has replaced the entries up to `last`. It does not tell which commands it includes, so their outcome
-    /// is unknown.
+    /// A snapshot has replaced the entries up to `last`. It does not tell which commands it includes, so
+    /// their outcome is unknown.
     pub(super) fn on_installed(&mut self, node: u64, last: Index, coverage: &mut Coverage) {
         let mut open = std::mem::take(&mut self.clients[node as usize].appended);
         open.retain(|appended| last < appended.id.index || self.unknown(appended.command, coverage));

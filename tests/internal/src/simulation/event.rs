@@ -11,8 +11,8 @@ use crate::engines::{Test, nodes};
 
 /// One event of a run, with its time.
 ///
-/// An event never refers to an earlier event, and does nothing if its target does not exist. A list of events can
-/// therefore be replayed with any of them removed.
+/// An event never refers to an earlier event, and does nothing if its target does not exist. A list of events
+/// can therefore be replayed with any of them removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
     /// Simulated microseconds since the start of the run.
@@ -32,7 +32,8 @@ pub(super) enum EventKind {
     Lose { message: MessageRef },
     /// The oldest `count` writes become durable. The engine is notified of the last one only.
     FinishWrites { node: u64, count: usize },
-    /// A write fails and the node goes down. `writes` pending writes reach the disk, and `parts` parts of the next one.
+    /// A write fails and the node goes down. `writes` pending writes reach the disk, and `parts` parts of the
+    /// next one.
     FailDisk { node: u64, writes: usize, parts: usize },
     /// The state machine runs its next job, and applies at most `entries` entries.
     Work { node: u64, entries: u64 },
@@ -48,8 +49,8 @@ pub(super) enum EventKind {
     SendSnapshot { node: u64 },
     /// The node executes the effects of its batched inputs.
     TakeEffects { node: u64 },
-    /// The node crashes. `writes` pending writes reach the disk, and `parts` parts of the next one. With `loses_state`, the
-    /// state machine falls back to its snapshot.
+    /// The node crashes. `writes` pending writes reach the disk, and `parts` parts of the next one. With
+    /// `loses_state`, the state machine falls back to its snapshot.
     Crash { node: u64, writes: usize, parts: usize, loses_state: bool },
     /// The node restarts from its disk.
     Restart { node: u64 },

@@ -1,4 +1,5 @@
-//! Checks that a forwarded write does not end with an unknown outcome although nothing was lost: a leader that has received it responds.
+//! Checks that a forwarded write does not end with an unknown outcome although nothing was lost: a leader
+//! that has received it responds.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -60,7 +61,8 @@ impl World {
     }
 }
 
-/// Gives a duplicate of a forwarded write its own commands, as a real network does. The leader ignores a copy that shares them.
+/// Gives a duplicate of a forwarded write its own commands, as a real network does. The leader ignores a copy
+/// that shares them.
 pub(super) fn unshare(message: &mut Message<Test>) {
     if let Body::WriteRequest { commands, .. } = &mut message.body {
         *commands = Vec::from_iter(commands.iter().cloned()).into();

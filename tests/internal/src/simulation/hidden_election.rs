@@ -27,7 +27,8 @@ enum Trigger {
     Transfer,
     /// Messages to the leader are delayed, but its own are not.
     Late,
-    /// A voter that has promised the lease learns of a higher term, from a late response to one of its own requests.
+    /// A voter that has promised the lease learns of a higher term, from a late response to one of its own
+    /// requests.
     LaterTerm,
 }
 
@@ -67,8 +68,8 @@ pub(super) struct Roles {
 }
 
 impl Planner {
-    /// Partitions some voters from the leader, so that its lease needs the promises of all the others. Then isolates
-    /// the leader without telling it, and makes voters campaign while clients send it lease reads.
+    /// Partitions some voters from the leader, so that its lease needs the promises of all the others. Then
+    /// isolates the leader without telling it, and makes voters campaign while clients send it lease reads.
     pub(super) fn hidden_election(&mut self, world: &mut World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         let again = self.rng.u64(3 * election_us..5 * election_us);
@@ -103,7 +104,8 @@ impl Planner {
         }
         for _ in 0..3 {
             let later = at + self.rng.u64(0..election_us);
-            // The partitioned voters may lack entries that were committed meanwhile, so they cannot always win.
+            // The partitioned voters may lack entries that were committed meanwhile, so they cannot always
+            // win.
             let is_partitioned = self.percent(40);
             let node = if is_partitioned {
                 roles.partitioned[self.rng.usize(0..roles.partitioned.len())]
@@ -119,8 +121,8 @@ impl Planner {
         self.immediate.pop_front()
     }
 
-    /// The leader of two voters demotes itself, and gets no acknowledgement. The other restarts as the only voter, while clients send
-    /// lease reads to the leader.
+    /// The leader of two voters demotes itself, and gets no acknowledgement. The other restarts as the only
+    /// voter, while clients send lease reads to the leader.
     fn leave_sole_voter(&mut self, world: &mut World) -> Option<EventKind> {
         let (leader, election_us) = (world.leader()?, self.plan.election_us);
         let voters = world.nodes[&leader].engine().membership().voters();
@@ -210,9 +212,9 @@ impl Planner {
         0
     }
 
-    /// The partitioned voters campaign, which may raise their term. The voter loses contact with the leader and
-    /// requests their votes. It then hears from the leader once more, and renews its promise, before their responses
-    /// arrive with the higher term.
+    /// The partitioned voters campaign, which may raise their term. The voter loses contact with the leader
+    /// and requests their votes. It then hears from the leader once more, and renews its promise, before
+    /// their responses arrive with the higher term.
     fn deliver_higher_term(&mut self, roles: &Roles, at: u64) {
         let (leader, voter, election_us) = (roles.leader, roles.voter, self.plan.election_us);
         for node in &roles.partitioned {

@@ -41,8 +41,8 @@ pub(super) enum Fault {
     SlowFsync { node: u64, us: u64 },
     /// The node needs a snapshot, and each installation takes `us`.
     LongInstall { node: u64, us: u64 },
-    /// Entries and snapshots cross the link at `bytes` per maximum election timeout. With `is_shared`, all other messages
-    /// wait in the same queue.
+    /// Entries and snapshots cross the link at `bytes` per maximum election timeout. With `is_shared`, all
+    /// other messages wait in the same queue.
     Thin { from: u64, to: u64, bytes: u64, is_shared: bool },
     /// The link drops all messages, in this direction.
     Cut { from: u64, to: u64 },
@@ -261,8 +261,8 @@ fn scaled_config(rng: &mut Rng, config: Config) -> Config {
 }
 
 impl Planner {
-    /// Draws up to three causes of faults. Most runs keep a healthy quorum that satisfies the zone rule, some only a quorum, and some
-    /// not even that.
+    /// Draws up to three causes of faults. Most runs keep a healthy quorum that satisfies the zone rule, some
+    /// only a quorum, and some not even that.
     pub(super) fn draw_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Faults {
         let mut faults = Faults::default();
         let mut causes = one_of(&mut self.rng, &[1, 1, 2, 2, 3]);
@@ -298,14 +298,16 @@ impl Planner {
         one_of(&mut self.rng, &victims).or(any).unwrap_or(leader)
     }
 
-    /// Makes `node` sick. Another voter may lag at that time, so that it needs a snapshot or the log of a witness.
+    /// Makes `node` sick. Another voter may lag at that time, so that it needs a snapshot or the log of a
+    /// witness.
     fn node_faults(&mut self, node: u64, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
         let others: Vec<u64> = membership.full_voters().filter(|id| ![node, leader].contains(id)).collect();
         let lagging = self.rng.choice(others).filter(|_| self.percent(30));
         lagging.map(|node| Fault::Lags { node }).into_iter().chain([self.node_fault(node)]).collect()
     }
 
-    /// Makes the leader sick, and separates it from the other full voters, so that only a witness can bridge them.
+    /// Makes the leader sick, and separates it from the other full voters, so that only a witness can bridge
+    /// them.
     fn witness_faults(&mut self, membership: &Membership<Test>, leader: u64) -> Vec<Fault> {
         let others: Vec<u64> = membership.full_voters().filter(|id| *id != leader).collect();
         let mut faults = if self.percent(35) {

@@ -38,7 +38,8 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) fn draw(rng: &mut Rng, features: Features) -> Self {
         use Feature::*;
-        // These features show little unless the cluster can spare a voter, and large clusters make their long runs slow.
+        // These features show little unless the cluster can spare a voter, and large clusters make their long
+        // runs slow.
         let spares_voter =
             [Witnesses, Priorities, LostStores, LastingFaults].iter().any(|it| features.has(*it));
         let voters = if spares_voter { one_of(rng, &[3, 3, 3, 4, 5, 5]) } else { rng.u64(1..=7) };
@@ -63,7 +64,8 @@ impl Layout {
         layout
     }
 
-    /// Puts the first two full nodes into different zones, and most others into the first, so that a quorum often lies in one zone.
+    /// Puts the first two full nodes into different zones, and most others into the first, so that a quorum
+    /// often lies in one zone.
     fn draw_zones(&mut self, rng: &mut Rng) {
         let mut full: Vec<u64> = (1..=self.voters).filter(|id| !self.witnesses.contains(*id)).collect();
         rng.shuffle(&mut full);

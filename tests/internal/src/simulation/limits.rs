@@ -1,4 +1,5 @@
-//! The oracle for disk and memory: each quantity that a sick node could inflate, with the settings that bound it.
+//! The oracle for disk and memory: each quantity that a sick node could inflate, with the settings that bound
+//! it.
 
 use openconsensus::{Entry, RaftMetrics};
 
@@ -8,9 +9,11 @@ use crate::engines::Test;
 /// A quantity, its value and its limit.
 pub(super) type Usage = (&'static str, u64, u64);
 
-/// The first quantity that exceeds its limit on a node, which has seen up to `leaders` leaders since the faults began.
+/// The first quantity that exceeds its limit on a node, which has seen up to `leaders` leaders since the
+/// faults began.
 ///
-/// A sick node may have `backlog` entries in addition: those that arrive before it pauses its log or hands over leadership.
+/// A sick node may have `backlog` entries in addition: those that arrive before it pauses its log or hands
+/// over leadership.
 pub(super) fn exceeded(
     plan: &Plan,
     metrics: &RaftMetrics<Test>,

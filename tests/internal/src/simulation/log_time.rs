@@ -1,8 +1,9 @@
 //! Runs in which wall clocks are set, and the oracles of log time.
 //!
-//! An entry's *offset* is its timestamp minus the simulated time at which it was appended. A lease ends early by as much as the offset
-//! grows after its grant. It may grow only under a leader whose whole quorum is *misled*: each of its nodes has restarted with a clock that
-//! was set before the node could store that, and has not been told the time since.
+//! An entry's *offset* is its timestamp minus the simulated time at which it was appended. A lease ends early
+//! by as much as the offset grows after its grant. It may grow only under a leader whose whole quorum is
+//! *misled*: each of its nodes has restarted with a clock that was set before the node could store that, and
+//! has not been told the time since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +115,8 @@ impl World {
         }
     }
 
-    /// Records the entries that node `id` has just appended as the leader, and whether it has stored all that it must.
+    /// Records the entries that node `id` has just appended as the leader, and whether it has stored all that
+    /// it must.
     pub(super) fn note_appends(&mut self, id: u64) {
         let (at_ms, node) = (self.true_ms(), &self.nodes[&id]);
         let (Some(clocks), Some(engine)) = (&mut self.wall_clocks, &node.engine) else { return };
@@ -171,7 +173,8 @@ impl World {
 }
 
 impl Planner {
-    /// Sets one wall clock wrong, or all of them to a new time, at once or one after another. Schedules the next change.
+    /// Sets one wall clock wrong, or all of them to a new time, at once or one after another. Schedules the
+    /// next change.
     pub(super) fn set_wall_clocks(&mut self, world: &World) -> Option<EventKind> {
         let clocks = world.wall_clocks.as_ref()?;
         let election_us = self.plan.election_us;
@@ -192,8 +195,8 @@ impl Planner {
     }
 }
 
-/// On a converged cluster, sets all clocks a year ahead, one after another, and restarts all nodes. Writes must continue after each step.
-/// Log time must neither jump nor lose the time of the restart.
+/// On a converged cluster, sets all clocks a year ahead, one after another, and restarts all nodes. Writes
+/// must continue after each step. Log time must neither jump nor lose the time of the restart.
 pub(super) fn check_steps(plan: &Plan, planner: &mut Planner, world: &mut World) {
     if !plan.has(Feature::WallClocks) {
         return;

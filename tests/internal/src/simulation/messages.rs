@@ -153,7 +153,8 @@ impl MessageKind {
     }
 }
 
-/// Identifies a message in flight by its link, its kind, and its position among the messages of that link and kind.
+/// Identifies a message in flight by its link, its kind, and its position among the messages of that link and
+/// kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MessageRef {
     pub(super) from: u64,

@@ -35,8 +35,8 @@ pub struct Minimised {
 ///
 /// # Panics
 ///
-/// If `run` has no violation, or if replaying its events does not reproduce it, which means that the simulator is not
-/// deterministic.
+/// If `run` has no violation, or if replaying its events does not reproduce it, which means that the
+/// simulator is not deterministic.
 pub fn minimise(run: &Run, effort: Effort) -> Minimised {
     let violation = run.violation.clone().expect("the run has a violation");
     let mut search = Search {
@@ -72,7 +72,8 @@ impl Search<'_> {
         self.replays_max <= self.replays || self.end <= Instant::now()
     }
 
-    /// Replays `events`. If they reproduce the violation, keeps those up to the violation as the new shortest list.
+    /// Replays `events`. If they reproduce the violation, keeps those up to the violation as the new shortest
+    /// list.
     fn take_if_it_fails(&mut self, events: Vec<Event>) -> bool {
         self.replays += 1;
         let run = replay(self.original.seed, self.original.sabotage, &events, self.violation.in_calm, false);
@@ -96,8 +97,8 @@ impl Search<'_> {
         kept.len() < self.events.len() && !self.is_exhausted() && self.take_if_it_fails(kept)
     }
 
-    /// Tries to drop all events of one kind, and all events of one node. Most violations need only a few kinds and
-    /// nodes.
+    /// Tries to drop all events of one kind, and all events of one node. Most violations need only a few
+    /// kinds and nodes.
     fn drop_kinds(&mut self) {
         let kinds: [fn(&EventKind) -> bool; 9] = [
             |kind| matches!(kind, EventKind::Read { .. }),

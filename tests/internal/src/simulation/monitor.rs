@@ -15,7 +15,8 @@ pub(super) struct MonitoredHost {
     pub(super) detector: Detector<Test>,
     interval: Duration,
     pub(super) ticks_at: Instant,
-    /// The inputs that start a failover. A host delays them by one interval, until its peers have noticed the failure too.
+    /// The inputs that start a failover. A host delays them by one interval, until its peers have noticed the
+    /// failure too.
     failover: Vec<Input<Test>>,
     was_quiesced: bool,
 }

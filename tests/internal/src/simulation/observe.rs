@@ -61,7 +61,8 @@ impl World {
         self.mix(id.term << 32 | id.index);
     }
 
-    /// Counts a transfer that `leader` starts in `term`, if its log continues a snapshot that `peer` has received.
+    /// Counts a transfer that `leader` starts in `term`, if its log continues a snapshot that `peer` has
+    /// received.
     pub(super) fn count_needless_snapshot(&mut self, leader: u64, peer: u64, term: Term) {
         let Some(node) = self.nodes.get(&peer) else { return };
         let installing = node.installing.as_ref().map(|it| &it.announced);

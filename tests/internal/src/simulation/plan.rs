@@ -202,7 +202,8 @@ impl Plan {
         }
     }
 
-    /// Makes membership changes rare, because a removed node cannot rejoin and the run would soon be out of nodes.
+    /// Makes membership changes rare, because a removed node cannot rejoin and the run would soon be out of
+    /// nodes.
     fn for_store_losses(self) -> Self {
         Self {
             leader_fault_percent: 0,
@@ -276,7 +277,8 @@ fn config(rng: &mut Rng, features: Features) -> Config {
         tuning: Tuning {
             heartbeat_interval_ms: Some(election_timeout_ms / rng.u64(3..7)),
             pre_vote,
-            // With neither pre-vote nor check-quorum, a removed node can disrupt the cluster forever (thesis 4.2.3).
+            // With neither pre-vote nor check-quorum, a removed node can disrupt the cluster forever (thesis
+            // 4.2.3).
             check_quorum: !pre_vote || rng.u64(0..4) > 0,
             write_stall_timeout_ms: one_of(rng, &[10, 40, 5_000]),
             append_bytes_max: one_of(rng, &[1_024, 4_096, 1 << 20]),

@@ -85,7 +85,8 @@ impl Planner {
         planner
     }
 
-    /// The planner for the calm phase. It heals every fault, delivers every message, and generates no client load.
+    /// The planner for the calm phase. It heals every fault, delivers every message, and generates no client
+    /// load.
     pub(super) fn calm_phase(plan: &Plan, world: &mut World) -> Self {
         let mut planner = Self::new(plan, true);
         // Wait until all machines have resumed, because a suspended one would miss the events below.
@@ -356,7 +357,8 @@ impl Planner {
         }
     }
 
-    /// Reacts to a new leader. It is most vulnerable until its first entry commits, so faults aim at that window.
+    /// Reacts to a new leader. It is most vulnerable until its first entry commits, so faults aim at that
+    /// window.
     fn on_new_leader(&mut self, world: &World) {
         let fails = !self.is_calm && self.percent(self.plan.leader_fault_percent);
         if let Some((_, leader)) = self.seen_leader.filter(|_| fails) {

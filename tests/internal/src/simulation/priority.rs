@@ -1,6 +1,7 @@
 //! Runs with election priorities, and their oracles. All times are in maximum election timeouts.
 //!
-//! The fault phase also disrupts leadership transfers. In some runs without lasting faults, the preferred voter then gets a permanent defect.
+//! The fault phase also disrupts leadership transfers. In some runs without lasting faults, the preferred
+//! voter then gets a permanent defect.
 
 use std::collections::BTreeMap;
 
@@ -112,7 +113,8 @@ impl World {
 }
 
 impl Planner {
-    /// Injects a fault or a request while a voter's request for leadership is in flight, or just after it arrives.
+    /// Injects a fault or a request while a voter's request for leadership is in flight, or just after it
+    /// arrives.
     pub(super) fn disrupt_transfer(&mut self, request: Sent, world: &World) {
         let delay = self.rng.u64(0..4 * self.plan.net.delay_us);
         let (voter, leader) = (request.from, request.to);
@@ -159,8 +161,8 @@ impl Planner {
 
 /// After healing, leadership reaches a voter of the highest priority and stays there.
 ///
-/// A backoff doubles only after it has elapsed, so none exceeds the first by more than the length of the fault phase,
-/// on a fast clock. After that, leadership may still pause at each lower priority.
+/// A backoff doubles only after it has elapsed, so none exceeds the first by more than the length of the
+/// fault phase, on a fast clock. After that, leadership may still pause at each lower priority.
 pub(super) fn check_settling(plan: &Plan, planner: &mut Planner, world: &mut World) {
     let backoff_max = BACKOFF + 2 * world.now_us / plan.election_us;
     let bound = backoff_max + u64::from(PRIORITY_MAX + 1) * (BACKOFF + PROBATION_MAX);
@@ -171,8 +173,8 @@ pub(super) fn check_settling(plan: &Plan, planner: &mut Planner, world: &mut Wor
     assert_eq!(world.latest_term(), term, "leadership leaves the best voter:\n{}", world.describe());
 }
 
-/// Crashes the preferred voter while it leads, and restarts it with `defect`. If it can detect the defect, it must
-/// never become leader again. Otherwise it may, but only at doubling intervals.
+/// Crashes the preferred voter while it leads, and restarts it with `defect`. If it can detect the defect, it
+/// must never become leader again. Otherwise it may, but only at doubling intervals.
 pub(super) fn check_defect(plan: &Plan, planner: &mut Planner, world: &mut World, defect: Defect) {
     use Defect::*;
     let leader = converge(plan, planner, world);
@@ -223,7 +225,8 @@ fn victim_of(defect: Defect, plan: &Plan, membership: &Membership<Test>) -> Opti
     let is_spare = membership.is_quorum(|id| id != victim)
         && has_enough_zones(membership, |id| id != victim)
         && 1 < membership.full_voters().count();
-    // Two of three voters are a quorum. Without pre-votes, an isolated voter causes elections whatever the priorities.
+    // Two of three voters are a quorum. Without pre-votes, an isolated voter causes elections whatever the
+    // priorities.
     let is_a_defect =
         defect != Defect::ReachesOnlyLeader || 3 < membership.voters().len() && plan.config.tuning.pre_vote;
     (is_spare && is_a_defect).then_some(victim)
@@ -253,8 +256,8 @@ fn fail_on_takeover(planner: &mut Planner, world: &mut World, faulty: u64, defec
     planner.advance(world, 1);
 }
 
-/// Checks that the intervals between transfers to `faulty` double. Every node sees a leader fail, but only the leader
-/// sees a transfer fail, so with `is_per_leader` each leader has its own backoff.
+/// Checks that the intervals between transfers to `faulty` double. Every node sees a leader fail, but only
+/// the leader sees a transfer fail, so with `is_per_leader` each leader has its own backoff.
 fn check_backoff(plan: &Plan, world: &World, faulty: u64, crashed_us: u64, is_per_leader: bool) {
     let mut failures = BTreeMap::new();
     for transfer in world.priority_transfers.iter().filter(|transfer| transfer.to == faulty) {
@@ -267,8 +270,8 @@ fn check_backoff(plan: &Plan, world: &World, faulty: u64, crashed_us: u64, is_pe
     assert!(!failures.is_empty(), "node {faulty} never gets another chance:\n{}", world.describe());
 }
 
-/// Measures failover with and without priorities: the microseconds from crashing the leader of a healthy cluster to the
-/// next won election.
+/// Measures failover with and without priorities: the microseconds from crashing the leader of a healthy
+/// cluster to the next won election.
 ///
 /// The seed decides the time of the crash. An early crash precedes all transfers, so the second run never has
 /// priorities. Otherwise it keeps them until the crash, so that both runs start from the same state.

@@ -1,18 +1,20 @@
-//! The oracle for [lasting faults](super::lasting). It concerns each quorum of healthy, connected voters that includes a *current* full
-//! voter: one that the quorum's logs can catch up. If the quorum satisfies the zone rule:
+//! The oracle for [lasting faults](super::lasting). It concerns each quorum of healthy, connected voters that
+//! includes a *current* full voter: one that the quorum's logs can catch up. If the quorum satisfies the zone
+//! rule:
 //!
-//! - Writes and reads through it resume. Of those that its clients submit from any time on, one succeeds within the *bound*: the stall
-//!   timeout plus ten maximum election timeouts.
+//! - Writes and reads through it resume. Of those that its clients submit from any time on, one succeeds
+//!   within the *bound*: the stall timeout plus ten maximum election timeouts.
 //! - Leadership settles within the bound, and not on a node that is stalled or has a full disk.
-//! - A leader in such a quorum is not deposed, and yields to a higher priority only if that voter is fit to lead.
+//! - A leader in such a quorum is not deposed, and yields to a higher priority only if that voter is fit to
+//!   lead.
 //! - Logs and memory stay within their [limits](super::limits).
 //! - A request for a zone that lags is rejected, or commits within the bound.
 //!
-//! A run that misses the bound continues, and [`Recovery`] judges it. A full voter whose commits are late but advance may
-//! keep leading, so the bound counts from its latest commit.
+//! A run that misses the bound continues, and [`Recovery`] judges it. A full voter whose commits are late but
+//! advance may keep leading, so the bound counts from its latest commit.
 //!
-//! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off from its successor. With
-//! or without a quorum, [every call gets a response](super::calls).
+//! With too few zones, reads still resume, unless a leader with uncommitted entries has crashed or is cut off
+//! from its successor. With or without a quorum, [every call gets a response](super::calls).
 //!
 //! [Lost reports](super::lost_reports) weaken the liveness guarantee. Only safety and responses are checked
 //! once a node without reports is sick, has a full disk, leads when the faults begin, chooses a successor or
@@ -46,7 +48,8 @@ const RESUME: u64 = 10;
 const OBSERVATION: u64 = 20;
 /// How long a transfer between two healthy nodes may take.
 const TRANSFER: u64 = 2;
-/// How long a node may take to notice a fault. A request for leadership may rest on a probation that ended before then.
+/// How long a node may take to notice a fault. A request for leadership may rest on a probation that ended
+/// before then.
 const NOTICE: u64 = 4;
 
 /// Lets the cluster converge, starts the lasting faults, and checks the liveness guarantee twice per maximum
@@ -89,8 +92,8 @@ pub(super) fn check_promise(plan: &Plan, planner: &mut Planner, world: &mut Worl
     world.delay = Delay::worst([world.delay.take(), promise.recovery.delay]);
 }
 
-/// Restores the planned layout as far as the fault phase has left nodes for it, and idles. The group may quiesce meanwhile, and a
-/// preferred voter may take over.
+/// Restores the planned layout as far as the fault phase has left nodes for it, and idles. The group may
+/// quiesce meanwhile, and a preferred voter may take over.
 fn prepare(plan: &Plan, planner: &mut Planner, world: &mut World) {
     let mut request =
         |world: &mut World, change: Change, concerns: &dyn Fn(&Membership<Test>, u64) -> bool| {
@@ -122,7 +125,8 @@ fn prepare(plan: &Plan, planner: &mut Planner, world: &mut World) {
     advance(planner, world, world.now_us + idle_us);
 }
 
-/// Starts the faults with one write, which makes a slow node notice. Returns the leader at that time, and its term.
+/// Starts the faults with one write, which makes a slow node notice. Returns the leader at that time, and its
+/// term.
 fn start_faults(plan: &Plan, planner: &mut Planner, world: &mut World, faults: Faults) -> (u64, Term) {
     let leader = converge(plan, planner, world);
     let term = world.nodes[&leader].engine().term();
@@ -194,7 +198,8 @@ struct Promise<'a> {
     settles_us: u64,
     /// That leader and its term.
     settled: Option<(u64, Term)>,
-    /// A leader outside the healthy quorums may serve until its backlog has grown, and then hand over. That may happen once.
+    /// A leader outside the healthy quorums may serve until its backlog has grown, and then hand over. That
+    /// may happen once.
     has_late_handover: bool,
     first_term: Term,
     /// The number of transfers that each node without reports had begun at the onset.
@@ -288,7 +293,8 @@ impl<'a> Promise<'a> {
         }
     }
 
-    /// Whether the leader has inherited uncommitted entries from a predecessor that cannot tell it how many of them are committed.
+    /// Whether the leader has inherited uncommitted entries from a predecessor that cannot tell it how many
+    /// of them are committed.
     fn has_lost_read_index(&self, world: &World) -> bool {
         let Some(leader) = world.leader() else { return false };
         let node = &world.nodes[&leader];
@@ -341,8 +347,8 @@ impl<'a> Promise<'a> {
         }
     }
 
-    /// Requires one more zone while that zone lacks an entry that has long been committed. The leader must reject that, unless the zone
-    /// catches up soon enough not to stop the cluster.
+    /// Requires one more zone while that zone lacks an entry that has long been committed. The leader must
+    /// reject that, unless the zone catches up soon enough not to stop the cluster.
     fn check_more_zones(&mut self, planner: &mut Planner, world: &mut World) {
         let (required, committed) = (self.membership.commit_zones() + 1, world.oracle.committed());
         if zones_of(&self.membership, |_| true) < required {

@@ -44,8 +44,8 @@ impl World {
     }
 }
 
-/// Checks that all members of an idle group quiesce, and that they elect a new leader within two and a half election
-/// timeouts after the leader's host dies.
+/// Checks that all members of an idle group quiesce, and that they elect a new leader within two and a half
+/// election timeouts after the leader's host dies.
 pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut World) {
     let Some(leader) = world.leader().filter(|_| plan.has(Feature::Quiescence)) else { return };
     advance(planner, world, world.now_us + 4 * plan.election_us);
@@ -75,8 +75,8 @@ pub(super) fn check_quiescence(plan: &Plan, planner: &mut Planner, world: &mut W
     planner.run_now(world, EventKind::Restart { node: leader });
 }
 
-/// A follower of a long-quiesced group misses entries that the leader then purges, while its host stays reachable. It catches up without
-/// any further request, and the group quiesces again.
+/// A follower of a long-quiesced group misses entries that the leader then purges, while its host stays
+/// reachable. It catches up without any further request, and the group quiesces again.
 fn check_lagging_follower(plan: &Plan, planner: &mut Planner, world: &mut World, leader: u64, follower: u64) {
     let upto = world.nodes[&leader].engine().last().index + 2;
     planner.immediate.extend([

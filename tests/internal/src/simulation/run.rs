@@ -82,7 +82,8 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Run {
     })
 }
 
-/// Runs the plan of `seed` with `events` as its fault phase. The calm phase follows only if `until_calm` is set.
+/// Runs the plan of `seed` with `events` as its fault phase. The calm phase follows only if `until_calm` is
+/// set.
 pub fn replay(
     seed: u64,
     sabotage: Option<Sabotage>,
@@ -236,9 +237,10 @@ pub(super) fn expect_by_now(
     }
 }
 
-/// Drops the leader's appends for a while and reports its peers as unreachable. However far the leader has backed off,
-/// a pending write must commit within two heartbeat intervals after the links heal. It probes every peer with the first
-/// heartbeat and sends entries on the response. The second interval allows for clock drift and disk latency.
+/// Drops the leader's appends for a while and reports its peers as unreachable. However far the leader has
+/// backed off, a pending write must commit within two heartbeat intervals after the links heal. It probes
+/// every peer with the first heartbeat and sends entries on the response. The second interval allows for
+/// clock drift and disk latency.
 fn check_recovery(plan: &Plan, planner: &mut Planner, world: &mut World) {
     // Keep the outage short enough that the leader does not step down.
     let interval_us = 1_000 * plan.config.heartbeat_interval_ms();
@@ -284,8 +286,8 @@ fn statuses(world: &World) -> Vec<(u64, NodeStatus)> {
     world.nodes.values().filter_map(status).collect()
 }
 
-/// Checks convergence: all members follow one leader in a term that has not changed since `earlier` was sampled. Their
-/// logs are equal, committed and applied. No request is pending, and no snapshot is in flight.
+/// Checks convergence: all members follow one leader in a term that has not changed since `earlier` was
+/// sampled. Their logs are equal, committed and applied. No request is pending, and no snapshot is in flight.
 fn check_convergence(world: &mut World, earlier: &[(u64, NodeStatus)]) -> Result<(), String> {
     let leaders: Vec<u64> = world
         .nodes

@@ -55,8 +55,8 @@ impl World {
         }
     }
 
-    /// Crashes the node and gives it a copy of the store of `from`. Does nothing if that is an old copy of this node's
-    /// own store: the store id would match, so no node could detect the lost votes and entries.
+    /// Crashes the node and gives it a copy of the store of `from`. Does nothing if that is an old copy of
+    /// this node's own store: the store id would match, so no node could detect the lost votes and entries.
     pub(super) fn copy_store(&mut self, id: u64, from: u64) {
         let owner = self.envs[from as usize].store_owner;
         let store = self.nodes[&from].disk.hard_state.store;
@@ -91,7 +91,8 @@ impl World {
         self.touched |= 1 << id;
     }
 
-    /// Whether the cluster keeps a quorum and its state without the store of node `id`, now and after any pending membership change.
+    /// Whether the cluster keeps a quorum and its state without the store of node `id`, now and after any
+    /// pending membership change.
     fn can_do_without(&self, id: u64) -> bool {
         let uncommitted = self.nodes.values().flat_map(|node| node.view.entries());
         let uncommitted = uncommitted.filter(|entry| self.seen_committed < entry.log_id.index);
@@ -105,7 +106,8 @@ impl World {
             && lost_stores::can_do_without(id, memberships, |id| self.store_of(id))
     }
 
-    /// Whether another full voter has every entry that a witness has or may get from node `id`. A witness may purge the others.
+    /// Whether another full voter has every entry that a witness has or may get from node `id`. A witness may
+    /// purge the others.
     fn keeps_state_without(&self, id: u64, membership: &Membership<Test>) -> bool {
         let is_lost = |voter: u64| voter == id || has_lost_store(membership, voter, |id| self.store_of(id));
         let sources = self.nodes.values().filter(|node| node.id == id || node.is_witness());
@@ -148,8 +150,8 @@ impl World {
         }
     }
 
-    /// Promoting a node that has lost its store, or removing an intact one, can destroy the quorum before the leader
-    /// detects the loss.
+    /// Promoting a node that has lost its store, or removing an intact one, can destroy the quorum before the
+    /// leader detects the loss.
     fn may_change(&self, change: Change, ids: Ids) -> bool {
         let lost = self.members_without_store();
         match change {
@@ -164,8 +166,8 @@ impl World {
         has_log(&self.nodes[&1])
     }
 
-    /// Whether bootstrapping on `node` is safe. If a cluster exists but all of `others` are empty, none of them can
-    /// tell `node` about it, and a second cluster would form.
+    /// Whether bootstrapping on `node` is safe. If a cluster exists but all of `others` are empty, none of
+    /// them can tell `node` about it, and a second cluster would form.
     fn may_initialize(&self, node: u64, others: Ids) -> bool {
         let is_new = self.seen_membership.is_empty();
         is_new || others.iter().any(|id| id != node && has_log(&self.nodes[&id]))
@@ -177,9 +179,9 @@ fn has_log(node: &Node) -> bool {
 }
 
 impl Planner {
-    /// Tries to lose a committed entry: replicates it to a bare quorum, then destroys one voter's store and crashes the
-    /// leader. The remaining nodes must not elect a leader that lacks the entry. Sometimes it just destroys a random
-    /// node's store.
+    /// Tries to lose a committed entry: replicates it to a bare quorum, then destroys one voter's store and
+    /// crashes the leader. The remaining nodes must not elect a leader that lacks the entry. Sometimes it
+    /// just destroys a random node's store.
     pub(super) fn lose_store(&mut self, world: &World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         let again = self.rng.u64(2 * election_us..4 * election_us);
@@ -219,8 +221,9 @@ impl Planner {
         }
     }
 
-    /// Acts as an operator who removes the members that have lost their stores, after requiring fewer zones if necessary. In the fault
-    /// phase, the operator also tries to add them back immediately under their old ids.
+    /// Acts as an operator who removes the members that have lost their stores, after requiring fewer zones
+    /// if necessary. In the fault phase, the operator also tries to add them back immediately under their old
+    /// ids.
     pub(super) fn replace_members(&mut self, world: &World) -> Option<EventKind> {
         let election_us = self.plan.election_us;
         self.push(election_us / 4, Due::Replacement);

@@ -39,8 +39,8 @@ impl World {
         self.envs[id as usize].suspended.until_us
     }
 
-    /// Suspends a machine. A driver compares its monotonic clock with the wall clock, and detects a loss of more than a
-    /// sixteenth of the minimum election timeout within twice that timeout.
+    /// Suspends a machine. A driver compares its monotonic clock with the wall clock, and detects a loss of
+    /// more than a sixteenth of the minimum election timeout within twice that timeout.
     pub(super) fn suspend(&mut self, id: u64, for_us: u64) {
         if !self.is_alive(id) {
             return;

@@ -79,7 +79,8 @@ impl Planner {
         }
     }
 
-    /// Lets the other full voters fall behind `node`, and then leaves only one of them and the witnesses as voters.
+    /// Lets the other full voters fall behind `node`, and then leaves only one of them and the witnesses as
+    /// voters.
     fn remove_current_state(&mut self, node: u64, world: &World) -> Option<EventKind> {
         let membership = world.nodes[&node].engine.as_ref()?.membership();
         let duration_us = self.rng.u64(self.plan.election_us..4 * self.plan.election_us);
@@ -102,8 +103,8 @@ impl Planner {
         EventKind::PurgeLog { node, upto: self.rng.u64(purged..=snapshot.max(purged) + 2) }
     }
 
-    /// Pauses or resumes elections or heartbeats, or makes a node forget its leader. Resuming is more likely than
-    /// pausing, so that elections still happen.
+    /// Pauses or resumes elections or heartbeats, or makes a node forget its leader. Resuming is more likely
+    /// than pausing, so that elections still happen.
     fn pause_or_forget(&mut self, node: u64) -> EventKind {
         let paused = self.percent(40);
         match self.rng.u64(0..3) {
@@ -129,7 +130,8 @@ impl Planner {
         Some(EventKind::Change { node, change, ids })
     }
 
-    /// Assigns the planned zones if a member has none. Otherwise moves one member, or changes the required number.
+    /// Assigns the planned zones if a member has none. Otherwise moves one member, or changes the required
+    /// number.
     fn zone_change(&mut self, membership: &Membership<Test>) -> (Change, Ids) {
         let unassigned: Ids =
             membership.nodes().keys().copied().filter(|id| membership.zone(*id).is_none()).collect();

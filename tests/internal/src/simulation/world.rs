@@ -476,7 +476,8 @@ impl World {
     fn set_clock(&mut self, id: u64, rate_ppm: u64, jump_us: u64) {
         self.coverage.add(Count::ClockSkews);
         let rate_ppm = match self.sabotage {
-            // One clock runs almost three times as fast as another, while plans allow for a factor of 1.5 at most.
+            // One clock runs almost three times as fast as another, while plans allow for a factor of 1.5 at
+            // most.
             Some(Sabotage::SkewClocks) if rate_ppm < EXACT_PPM => 600_000,
             Some(Sabotage::SkewClocks) => 1_600_000,
             Some(_) | None => rate_ppm,
@@ -708,7 +709,8 @@ impl World {
             node.machine.commands.pop();
         }
         let applied: Vec<LogId> = range.filter_map(|index| node.disk.id_at(index)).collect();
-        // Check the state first, so that a client hears "applied" only for a command that the oracle has verified.
+        // Check the state first, so that a client hears "applied" only for a command that the oracle has
+        // verified.
         self.oracle.saw_state(&self.nodes[&id]);
         self.oracle.check_state_is_complete(&self.nodes[&id]);
         self.clients.on_applied(id, &applied, &mut self.coverage);

@@ -13,7 +13,8 @@ use super::record::Transaction;
 #[must_use = "a report may hold violations"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The number of transactions known to be committed: acknowledged, or observed by another. The others are ignored.
+    /// The number of transactions known to be committed: acknowledged, or observed by another. The others are
+    /// ignored.
     pub transactions: usize,
     /// The anomalies as text: the first invalid list of each key, and a shortest forbidden cycle.
     pub violations: Vec<String>,

@@ -1,13 +1,14 @@
-//! `Graph`: the dependencies between transactions, and the search for a shortest cycle that snapshot isolation forbids.
+//! `Graph`: the dependencies between transactions, and the search for a shortest cycle that snapshot
+//! isolation forbids.
 //!
-//! A transaction *depends* on one that must have committed before its snapshot was taken: it read that one's element
-//! (write-read), appended after it (write-write; concurrent writers cannot both commit), or began after it was
-//! acknowledged (real time). An *anti-dependency* (read-write) leads from a reader to the writer of an append that it
-//! missed: the reader's snapshot precedes that commit.
+//! A transaction *depends* on one that must have committed before its snapshot was taken: it read that one's
+//! element (write-read), appended after it (write-write; concurrent writers cannot both commit), or began
+//! after it was acknowledged (real time). An *anti-dependency* (read-write) leads from a reader to the writer
+//! of an append that it missed: the reader's snapshot precedes that commit.
 //!
-//! A dependency followed by an anti-dependency orders two commits. Two consecutive anti-dependencies imply no order;
-//! that is write skew. By Cerone and Gotsman, "Analysing Snapshot Isolation", a history satisfies snapshot isolation if
-//! and only if every cycle has two consecutive anti-dependencies.
+//! A dependency followed by an anti-dependency orders two commits. Two consecutive anti-dependencies imply no
+//! order; that is write skew. By Cerone and Gotsman, "Analysing Snapshot Isolation", a history satisfies
+//! snapshot isolation if and only if every cycle has two consecutive anti-dependencies.
 //!
 //! The search therefore uses two vertices per transaction: one reached by an anti-dependency, from which no
 //! anti-dependency leaves, and one reached otherwise. Every cycle in that graph is a violation.
@@ -18,8 +19,8 @@ use openconsensus_tests::linearizability::Outcome;
 
 use super::lists::Lists;
 
-/// The search for a shortest cycle starts from at most this many transactions. If more lie on cycles, violations are
-/// everywhere, and a short one is among the first.
+/// The search for a shortest cycle starts from at most this many transactions. If more lie on cycles,
+/// violations are everywhere, and a short one is among the first.
 const STARTS_MAX: usize = 500;
 
 /// The kind of an edge.
@@ -45,8 +46,8 @@ pub(super) struct Link<'a> {
     pub(super) to: usize,
 }
 
-/// The first nodes are the transactions, by index in the history. The rest are auxiliary nodes that connect many
-/// transactions to many others, which keeps the number of edges linear.
+/// The first nodes are the transactions, by index in the history. The rest are auxiliary nodes that connect
+/// many transactions to many others, which keeps the number of edges linear.
 pub(super) struct Graph<'a> {
     transactions: usize,
     edges: Vec<Vec<(usize, EdgeKind<'a>)>>,
@@ -73,7 +74,8 @@ impl<'a> Graph<'a> {
     }
 
     fn connect_by_lists(&mut self, lists: &Lists<'a>) {
-        // For each key: its writers in list order, and an auxiliary node that leads to the writers of unread elements.
+        // For each key: its writers in list order, and an auxiliary node that leads to the writers of unread
+        // elements.
         let mut all = BTreeMap::new();
         for (key, writers) in lists.writers() {
             let end = self.node();
@@ -105,8 +107,8 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// Adds real-time edges through a chain of auxiliary nodes: each acknowledgement enters the chain, and each later
-    /// begin leaves it.
+    /// Adds real-time edges through a chain of auxiliary nodes: each acknowledgement enters the chain, and
+    /// each later begin leaves it.
     fn connect_by_time(&mut self, lists: &Lists<'a>) {
         let mut moments = Vec::new();
         for at in lists.committed.iter().copied() {
@@ -214,7 +216,8 @@ impl<'a> Graph<'a> {
         })
     }
 
-    /// The strongly connected component of each vertex, by Kosaraju's algorithm. Every cycle lies within one component.
+    /// The strongly connected component of each vertex, by Kosaraju's algorithm. Every cycle lies within one
+    /// component.
     fn components(&self) -> Vec<usize> {
         let vertices = 2 * self.edges.len();
         let mut successors = vec![Vec::new(); vertices];

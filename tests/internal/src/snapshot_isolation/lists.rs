@@ -1,5 +1,5 @@
-//! `Lists`: infers from the reads which transactions committed and in which order they appended, and finds invalid
-//! lists.
+//! `Lists`: infers from the reads which transactions committed and in which order they appended, and finds
+//! invalid lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -140,8 +140,8 @@ impl<'a> Lists<'a> {
             }
         }
         for (key, writers) in &mut writers {
-            // A writer that read the longest list must come directly after it: any append in between would conflict
-            // with its snapshot. If there are two such writers, either order is a lost update.
+            // A writer that read the longest list must come directly after it: any append in between would
+            // conflict with its snapshot. If there are two such writers, either order is a lost update.
             let has_read_all = |at: &usize| {
                 let mut reads = self.operations[*at].request.reads.iter();
                 reads.any(|(read, list)| read == key && list.len() == writers.in_order.len())

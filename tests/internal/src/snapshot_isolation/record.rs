@@ -58,8 +58,8 @@ impl Begun {
         self.call.amend(|transaction| transaction.reads.push(read));
     }
 
-    /// Records an append. `element` must be unique for this key, even across retries of this transaction. Call this
-    /// before committing, because others may see the element before this client gets a response.
+    /// Records an append. `element` must be unique for this key, even across retries of this transaction.
+    /// Call this before committing, because others may see the element before this client gets a response.
     ///
     /// # Panics
     ///

@@ -9,8 +9,8 @@ use openconsensus_tests::linearizability::{History, Outcome};
 
 use super::{Report, Transaction, Transactions, check};
 
-/// A transaction: its start and end times, which must all differ, its steps and its outcome. `x=` and `x=1,2` are
-/// reads, and `x+3` is an append.
+/// A transaction: its start and end times, which must all differ, its steps and its outcome. `x=` and `x=1,2`
+/// are reads, and `x+3` is an append.
 type Line = (u64, u64, &'static str, Outcome<()>);
 
 fn committed(began: u64, ended: u64, steps: &'static str) -> Line {

@@ -1,5 +1,5 @@
-//! A rolling upgrade that adds a field to a state with a `HashMap`, on each supplied store. The stores have threads, so it runs on the real
-//! clock.
+//! A rolling upgrade that adds a field to a state with a `HashMap`, on each supplied store. The stores have
+//! threads, so it runs on the real clock.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;

@@ -1,5 +1,5 @@
-//! A command that fails in `apply`. The error names its entry, and the guide's procedure gets past it. The durable stores use real
-//! files and threads, so these tests run on the real clock.
+//! A command that fails in `apply`. The error names its entry, and the guide's procedure gets past it. The
+//! durable stores use real files and threads, so these tests run on the real clock.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -156,7 +156,8 @@ async fn start(
     raft
 }
 
-/// Bootstraps a single node, and writes the key `fault` between two others in one batch. Returns the index of its entry.
+/// Bootstraps a single node, and writes the key `fault` between two others in one batch. Returns the index of
+/// its entry.
 async fn write_bad_command(raft: &Raft<Kv>, fault: &str) -> Index {
     raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
     raft.write(put("acknowledged", "")).await.unwrap();

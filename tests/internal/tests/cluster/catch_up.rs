@@ -40,7 +40,8 @@ async fn caught_up(cluster: &Cluster, id: u64, leader: u64) {
     .await;
 }
 
-/// Restarts a follower under load after it missed `MISSED` entries. Returns the cluster, the leader and the follower.
+/// Restarts a follower under load after it missed `MISSED` entries. Returns the cluster, the leader and the
+/// follower.
 async fn miss_and_return(cluster: Cluster) -> (Cluster, u64, u64) {
     let leader = cluster.leader().await;
     let tail = watch_tail(cluster.raft(leader).metrics());

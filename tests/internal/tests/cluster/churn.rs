@@ -1,7 +1,7 @@
 //! Random faults under load: crashes, restarts, partitions, membership changes and storage failures.
 //!
-//! The seed determines the sequence of faults and which messages they hit. It does not control task scheduling, so a
-//! failure may take several runs to reproduce.
+//! The seed determines the sequence of faults and which messages they hit. It does not control task
+//! scheduling, so a failure may take several runs to reproduce.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

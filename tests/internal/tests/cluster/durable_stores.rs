@@ -1,5 +1,5 @@
-//! One cluster scenario on each durable store: catch-up by snapshot, crashes, restarts, backup and recovery. It uses real files and
-//! threads, so it runs on the real clock.
+//! One cluster scenario on each durable store: catch-up by snapshot, crashes, restarts, backup and recovery.
+//! It uses real files and threads, so it runs on the real clock.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -235,7 +235,8 @@ impl DurableCluster {
         }
     }
 
-    /// Waits until all nodes have applied the same entry and have the expected rows. Nodes at one index must never differ.
+    /// Waits until all nodes have applied the same entry and have the expected rows. Nodes at one index must
+    /// never differ.
     async fn converge(&self) {
         eventually("the expected rows on all nodes", || {
             let views: Vec<_> = self.nodes.values().map(|node| (node.reader)()).collect();

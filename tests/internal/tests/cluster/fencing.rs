@@ -1,4 +1,5 @@
-//! A node that is restored under a new id at a member's address gets the old cluster's calls, on each provided network.
+//! A node that is restored under a new id at a member's address gets the old cluster's calls, on each
+//! provided network.
 
 use std::time::Duration;
 

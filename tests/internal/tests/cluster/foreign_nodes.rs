@@ -1,5 +1,5 @@
-//! Nodes of another cluster that share ids with members, over a `RequestNetwork`. The members reject them, tell them
-//! which cluster they reached, and are not disrupted.
+//! Nodes of another cluster that share ids with members, over a `RequestNetwork`. The members reject them,
+//! tell them which cluster they reached, and are not disrupted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -112,8 +112,8 @@ fn cluster_of(node: &Raft<Kv>) -> ClusterId {
     node.metrics().latest().membership.membership.cluster()
 }
 
-/// The response must go to the sender's address. Routed by id, it would reach the responder's own peer with that id,
-/// and the operator would see only that node 2 is unreachable.
+/// The response must go to the sender's address. Routed by id, it would reach the responder's own peer with
+/// that id, and the operator would see only that node 2 is unreachable.
 #[tokio::test(start_paused = true)]
 async fn foreign_node_reports_its_cluster() {
     let router = Router::default();
@@ -141,8 +141,8 @@ async fn foreign_sender_gets_only_identity_responses() {
         network.send(2, Some(&"b2".to_owned()), vec![Message { recipient, ..heartbeat.clone() }]);
         // Each write proves that the members' responses still reach the real leader.
         nodes[0].write(put("k", format!("{}", responses.len()))).await.unwrap();
-        // A message from the leader can restore its address before node 2 responds, so some responses never arrive
-        // here. The loop sends again.
+        // A message from the leader can restore its address before node 2 responds, so some responses never
+        // arrive here. The loop sends again.
         while let Ok((from, _, messages)) = inbox.try_recv() {
             assert_eq!(from, 2);
             responses.extend(messages);

@@ -304,9 +304,10 @@ async fn wrong_data_dir_is_rejected_with_both_node_ids() {
     assert!(text.contains("node 1 of") && text.contains("node 2 of"), "{text}");
 }
 
-/// Two nodes were each bootstrapped as a cluster by mistake, and both added a third node. It followed two leaders of
-/// the same term, whose logs had different entries with equal log ids. Here every connection names its cluster before
-/// any term is compared, and a member never bootstraps a second cluster, even after a restart.
+/// Two nodes were each bootstrapped as a cluster by mistake, and both added a third node. It followed two
+/// leaders of the same term, whose logs had different entries with equal log ids. Here every connection names
+/// its cluster before any term is compared, and a member never bootstraps a second cluster, even after a
+/// restart.
 ///
 /// `eBay/NuRaft#233`, `hashicorp/raft#114`, `microsoft/CCF#4582`, `databendlabs/openraft#1557`
 #[tokio::test]

@@ -81,7 +81,8 @@ impl Hosts {
                 match raft.write(put(key, group.to_string())).await {
                     Ok(_) => return,
                     Err(WriteError::Fatal(fatal)) => panic!("group {group} on host {host}: {fatal}"),
-                    // There is no leader yet, or the outcome is unknown. The write is idempotent, so a retry is safe.
+                    // There is no leader yet, or the outcome is unknown. The write is idempotent, so a retry
+                    // is safe.
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await, // paces the attempts
                 }
             }
@@ -169,8 +170,8 @@ async fn stopped_node_reopens_without_affecting_other_groups() {
     hosts.write_everywhere("k").await;
 }
 
-/// The limit on concurrent snapshots is per host. With a limit per group, an empty host would receive all snapshots at
-/// once.
+/// The limit on concurrent snapshots is per host. With a limit per group, an empty host would receive all
+/// snapshots at once.
 #[tokio::test(start_paused = true)]
 async fn concurrent_snapshots_are_limited_per_peer() {
     const NEEDED: GroupId = 30;
@@ -201,8 +202,8 @@ async fn concurrent_snapshots_are_limited_per_peer() {
     assert_eq!((traffic.snapshots_started, traffic.snapshots_at_once), (NEEDED, 2), "{traffic:?}");
 }
 
-/// A node that opens during shutdown must stop too. Otherwise it would keep its stores open while the next host uses
-/// them.
+/// A node that opens during shutdown must stop too. Otherwise it would keep its stores open while the next
+/// host uses them.
 #[tokio::test(start_paused = true)]
 async fn shutdown_stops_node_that_is_opening() {
     let network = MemNetwork::new(1);
@@ -343,7 +344,8 @@ async fn start_with_faulty_host(
     (network, hosts)
 }
 
-/// Blocks `apply` until dropped. A runtime cannot shut down while one of its threads is blocked, so a failed test would hang.
+/// Blocks `apply` until dropped. A runtime cannot shut down while one of its threads is blocked, so a failed
+/// test would hang.
 struct Blocked(Arc<AtomicBool>);
 
 impl Blocked {
@@ -386,7 +388,8 @@ async fn blocking_apply_delays_no_other_group() {
     tokio::time::timeout(TIMEOUT, writes).await.expect("both groups accept writes");
 }
 
-/// Tokio's idle workers leave timers and sockets to the worker that polled them last, even if that worker now blocks.
+/// Tokio's idle workers leave timers and sockets to the worker that polled them last, even if that worker now
+/// blocks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
     let faulty = FaultyGroups::new();
@@ -397,7 +400,8 @@ async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
         raft.initialize(BTreeMap::from([(1, "1".to_owned())])).await.unwrap();
     }
     let pause = || tokio::time::sleep(Duration::from_millis(20)); // paces the steps, so that the runtime is idle
-    // Only the first call that a poll of the worker starts yields, so the blocking group 1 takes each position.
+    // Only the first call that a poll of the worker starts yields, so the blocking group 1 takes each
+    // position.
     for groups in [&[1][..], &[1, 2], &[2, 1], &[2, 1, 3]].repeat(10) {
         let blocked = Blocked::new(blocks.clone());
         let (fired, timer) = std::sync::mpsc::channel();
@@ -416,7 +420,8 @@ async fn blocking_apply_does_not_stop_timers_of_idle_runtime() {
     }
 }
 
-/// An invitation can arrive during a removal. It must not reopen the node on stores that are about to be deleted.
+/// An invitation can arrive during a removal. It must not reopen the node on stores that are about to be
+/// deleted.
 #[tokio::test(start_paused = true)]
 async fn invitation_does_not_reopen_node_during_removal() {
     let faulty = FaultyGroups::new();

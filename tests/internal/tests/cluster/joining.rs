@@ -19,7 +19,8 @@ async fn cluster() -> Cluster {
     cluster
 }
 
-/// Whether node `id` joins. Each request goes to one of the first three nodes, and some are cancelled or lose their response.
+/// Whether node `id` joins. Each request goes to one of the first three nodes, and some are cancelled or lose
+/// their response.
 async fn joins(cluster: &Cluster, id: u64, seed: u64, within_s: u64) -> bool {
     let (raft, mut rng) = (cluster.raft(id), Rng::with_seed(seed << 8 | id));
     let ask = |request| {

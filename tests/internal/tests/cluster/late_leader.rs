@@ -22,7 +22,8 @@ async fn outgrow(cluster: &Cluster) -> u64 {
     cluster.leader().await
 }
 
-/// The copy's term is below, equal to or above the real leader's. Its log is shorter or longer, and may be purged.
+/// The copy's term is below, equal to or above the real leader's. Its log is shorter or longer, and may be
+/// purged.
 #[tokio::test(start_paused = true)]
 async fn old_copy_that_has_served_stops_whenever_its_cluster_calls() {
     for (restarts, transfers) in [(0, 2), (0, 0), (2, 0)] {

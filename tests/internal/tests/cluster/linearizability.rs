@@ -1,5 +1,5 @@
-//! Tests of the linearizability checker: known histories, random ones against a naive search, large ones, and the file
-//! format.
+//! Tests of the linearizability checker: known histories, random ones against a naive search, large ones, and
+//! the file format.
 
 mod format;
 mod known;

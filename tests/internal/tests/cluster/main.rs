@@ -1,7 +1,8 @@
 //! In-process clusters with injected network and storage faults.
 //!
-//! Tests run on tokio's paused clock, so the machine's speed cannot affect their timeouts. Real time is only for tests
-//! that need sockets or several threads. A test with clients that never wait for a timer must call [`run_clock`].
+//! Tests run on tokio's paused clock, so the machine's speed cannot affect their timeouts. Real time is only
+//! for tests that need sockets or several threads. A test with clients that never wait for a timer must call
+//! [`run_clock`].
 
 mod added_field;
 mod apply_failure;
@@ -44,10 +45,11 @@ use openconsensus_memstore::kv::Command;
 use openconsensus_tests::{AnyRuntime, Cluster, ClusterOptions, put};
 use tokio::task::JoinSet;
 
-/// Advances the paused clock by 4 ms per scheduler round, about the speed of a debug build, until the result is dropped.
+/// Advances the paused clock by 4 ms per scheduler round, about the speed of a debug build, until the result
+/// is dropped.
 ///
-/// Tokio advances it only when all tasks are idle, which never happens under a closed-loop load. Pacing the load
-/// instead would let every fault hit an idle cluster, with no write in flight.
+/// Tokio advances it only when all tasks are idle, which never happens under a closed-loop load. Pacing the
+/// load instead would let every fault hit an idle cluster, with no write in flight.
 #[must_use]
 fn run_clock() -> JoinSet<()> {
     let mut ticker = JoinSet::new();
@@ -76,8 +78,8 @@ fn other_than(cluster: &Cluster, id: u64) -> u64 {
     cluster.running().into_iter().find(|other| *other != id).expect("another node is running")
 }
 
-/// Shortens the election timeout of `leader`, which also governs how soon it marks a peer inactive and retries a failed
-/// snapshot. Disables check-quorum, so that it stays leader.
+/// Shortens the election timeout of `leader`, which also governs how soon it marks a peer inactive and
+/// retries a failed snapshot. Disables check-quorum, so that it stays leader.
 fn shorten_leader_timeout(cluster: &Cluster, leader: u64) {
     cluster.reconfigure(leader, |config| {
         config.election_timeout_ms = 300;
@@ -85,8 +87,8 @@ fn shorten_leader_timeout(cluster: &Cluster, leader: u64) {
     });
 }
 
-/// Writes `entries` entries in large batches, spread over 200 keys that start with `prefix`. Starts at `leader` and
-/// follows leader changes.
+/// Writes `entries` entries in large batches, spread over 200 keys that start with `prefix`. Starts at
+/// `leader` and follows leader changes.
 async fn write_bulk(cluster: &Cluster, leader: u64, prefix: &str, entries: u64) {
     let mut leader = leader;
     let commands: Vec<Command> =

@@ -25,7 +25,8 @@ async fn add_learner(cluster: &Cluster, id: u64) {
     cluster.raft(leader).add_learner(id, Cluster::address(id), LONG).await.unwrap();
 }
 
-/// Submits a change to the current leader. Retries after errors which guarantee that the change did not start.
+/// Submits a change to the current leader. Retries after errors which guarantee that the change did not
+/// start.
 async fn change(cluster: &Cluster, change: MembershipChange<openconsensus_memstore::kv::Kv>) {
     loop {
         let leader = cluster.leader().await;
@@ -75,8 +76,8 @@ async fn learner_catches_up_and_is_promoted() {
     cluster.raft(leader).write(put("k", "v")).await.unwrap();
 }
 
-/// During bootstrap the first node is briefly the only voter. A write acknowledged then would be lost with that node's
-/// disk.
+/// During bootstrap the first node is briefly the only voter. A write acknowledged then would be lost with
+/// that node's disk.
 #[tokio::test(start_paused = true)]
 async fn writes_wait_for_bootstrap_to_complete() {
     let cluster = Cluster::new(ClusterOptions::default());
@@ -188,7 +189,8 @@ async fn next_leader_completes_joint_change() {
     }
     cluster.wait_equal(&[1, 2, 3, 4, 5, 6]).await;
     let old = cluster.leader().await;
-    // The followers respond to heartbeats, but acknowledge no entry. So the leader starts the change, and cannot commit it.
+    // The followers respond to heartbeats, but acknowledge no entry. So the leader starts the change, and
+    // cannot commit it.
     let followers = Vec::from_iter(cluster.running().into_iter().filter(|id| *id != old));
     followers.iter().for_each(|id| cluster.log_faults(*id).stall());
     let raft = cluster.raft(old);

@@ -138,8 +138,8 @@ async fn rejects_promotion_of_lagging_learner() {
     cluster.raft(leader).change_membership(voters, None).await.unwrap();
 }
 
-/// A learner restarts with empty stores. Adding it again must fail, because the leader will not replicate to it.
-/// Promoting it must name the same cause, and not ask the operator to start the node.
+/// A learner restarts with empty stores. Adding it again must fail, because the leader will not replicate to
+/// it. Promoting it must name the same cause, and not ask the operator to start the node.
 #[tokio::test(start_paused = true)]
 async fn rejects_learner_that_lost_its_data() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;

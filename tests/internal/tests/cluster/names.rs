@@ -52,8 +52,8 @@ fn table(head: &str) -> BTreeMap<String, Name> {
 
 // ---- in the source -----------------------------------------------------------------------------------------------
 
-/// The name, level and fields of each `tracing` macro call in `text`. A call without a name is listed under its first
-/// argument.
+/// The name, level and fields of each `tracing` macro call in `text`. A call without a name is listed under
+/// its first argument.
 fn names_in(text: &str, suffix: &str) -> Vec<(String, Name)> {
     let mut found = Vec::new();
     for level in ["error", "warn", "info", "debug", "trace"] {
@@ -336,8 +336,8 @@ async fn nodes_warn_if_the_round_trip_outlasts_their_elections() {
 #[tokio::test(start_paused = true)]
 async fn emitted_spans_and_events_match_guide() {
     let collector = Collector::default();
-    // With only one dispatcher, `tracing` caches the interest of the first thread that reaches a callsite. Another
-    // test's thread, which has no subscriber, would disable the callsite for this one too.
+    // With only one dispatcher, `tracing` caches the interest of the first thread that reaches a callsite.
+    // Another test's thread, which has no subscriber, would disable the callsite for this one too.
     let _second = tracing::Dispatch::new(Collector::default());
     let guard = tracing::subscriber::set_default(collector.clone());
     exercise_cluster().await;

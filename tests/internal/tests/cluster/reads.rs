@@ -95,8 +95,8 @@ async fn isolated_follower_rejects_reads() {
     assert_matches!(result, Err(ReadError::NotConfirmed { .. }));
 }
 
-/// A node may never apply the read index that it got from the leader, for example if it is removed first. The read must
-/// time out instead of hanging.
+/// A node may never apply the read index that it got from the leader, for example if it is removed first. The
+/// read must time out instead of hanging.
 #[tokio::test(start_paused = true)]
 async fn read_times_out_if_read_index_is_never_applied() {
     let cluster = Cluster::of_voters(3, options(|config| config.tuning.read_timeout_ms = 2000)).await;

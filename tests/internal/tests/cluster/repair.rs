@@ -128,8 +128,9 @@ async fn recovers_from_state_without_log() {
     }
 }
 
-/// The recovered log starts with the old cluster's membership, so a new node at first addresses its responses to the
-/// leader's old store id. If the leader rejected those, replication would stop once the in-flight window was full.
+/// The recovered log starts with the old cluster's membership, so a new node at first addresses its responses
+/// to the leader's old store id. If the leader rejected those, replication would stop once the in-flight
+/// window was full.
 #[tokio::test(start_paused = true)]
 async fn new_node_replicates_log_from_before_recovery() {
     let one_by_one = options(|config| {
@@ -299,8 +300,8 @@ async fn backup_restores_to_cluster_with_other_members() {
     new.wait_equal(&[2, 5, 6]).await;
 }
 
-/// Log ids serve as fencing tokens. The old cluster issued some in later terms than the backup or the survivor has
-/// seen.
+/// Log ids serve as fencing tokens. The old cluster issued some in later terms than the backup or the
+/// survivor has seen.
 #[tokio::test(start_paused = true)]
 async fn log_ids_increase_across_restore_and_recovery() {
     for is_restore in [true, false] {
@@ -341,8 +342,8 @@ async fn log_ids_increase_across_restore_and_recovery() {
     }
 }
 
-/// A snapshot that is already being built when a backup is requested may lack acknowledged writes. It must not become
-/// the backup.
+/// A snapshot that is already being built when a backup is requested may lack acknowledged writes. It must
+/// not become the backup.
 #[tokio::test(start_paused = true)]
 async fn backup_includes_acknowledged_writes() {
     let cluster = Cluster::of_voters(1, ClusterOptions::default()).await;

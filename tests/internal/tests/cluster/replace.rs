@@ -12,7 +12,8 @@ use crate::{other_than, run_for_ms};
 /// A timeout that only a hung operation reaches.
 const LONG: Duration = Duration::from_mins(1);
 
-/// Asks the current leader to replace `old` with `new`. Retries after errors which guarantee that nothing changed.
+/// Asks the current leader to replace `old` with `new`. Retries after errors which guarantee that nothing
+/// changed.
 async fn replace(
     cluster: &Cluster,
     old: u64,
@@ -48,8 +49,8 @@ async fn voters(cluster: &Cluster) -> Vec<u64> {
     membership.voters().iter().copied().collect()
 }
 
-/// Node 4 crashes while it replaces a lost node. Repeating the command with node 5 must work, and not report that the
-/// lost node is no member.
+/// Node 4 crashes while it replaces a lost node. Repeating the command with node 5 must work, and not report
+/// that the lost node is no member.
 #[tokio::test(start_paused = true)]
 async fn crashed_successor_can_be_replaced() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
@@ -66,7 +67,8 @@ async fn crashed_successor_can_be_replaced() {
     cluster.wait_equal(&expected).await;
 }
 
-/// Two operators replace the same node with different successors. Only one of them may be told that it succeeded.
+/// Two operators replace the same node with different successors. Only one of them may be told that it
+/// succeeded.
 #[tokio::test(start_paused = true)]
 async fn superseded_replacement_fails() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;
@@ -113,8 +115,8 @@ async fn next_leader_completes_replacement() {
     cluster.wait_equal(&expected).await;
 }
 
-/// An operator's command may first reach the node that lost its data. It must report `NotLeader`, not an empty
-/// membership.
+/// An operator's command may first reach the node that lost its data. It must report `NotLeader`, not an
+/// empty membership.
 #[tokio::test(start_paused = true)]
 async fn non_leader_rejects_replacement() {
     let cluster = Cluster::of_voters(3, ClusterOptions::default()).await;

@@ -1,4 +1,5 @@
-//! With a supplied store on disk, neither a new node nor a restart after a shutdown applies an acknowledged command.
+//! With a supplied store on disk, neither a new node nor a restart after a shutdown applies an acknowledged
+//! command.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! A majority returns to old copies of its volumes, and the third node has the only copy of an acknowledged write.
+//! A majority returns to old copies of its volumes, and the third node has the only copy of an acknowledged
+//! write.
 
 use openconsensus::RaftLogStorage;
 use openconsensus_tests::{Cluster, ClusterOptions, put};
@@ -9,7 +10,8 @@ fn has_stopped_for_conflict(cluster: &Cluster) -> bool {
     cluster.raft(3).metrics().latest().fatal.as_ref().is_some_and(|it| it.history_conflict().is_some())
 }
 
-/// Lets node 3 stop for the conflict. Returns a function that gives the stopped nodes 1 and 2 their original volumes back.
+/// Lets node 3 stop for the conflict. Returns a function that gives the stopped nodes 1 and 2 their original
+/// volumes back.
 async fn roll_back(cluster: &Cluster) -> impl FnOnce() + '_ {
     let copy = |id| (cluster.log(id).copy(), cluster.machine_disk(id).copy());
     let leader = cluster.leader().await;

@@ -1,5 +1,5 @@
-//! Every supported runtime passes the conformance suite and the cluster test. Deliberately broken runtimes fail the
-//! suite.
+//! Every supported runtime passes the conformance suite and the cluster test. Deliberately broken runtimes
+//! fail the suite.
 
 mod broken;
 mod cluster;
@@ -59,7 +59,8 @@ fn simulator_conforms_with_exact_and_skewed_clocks() {
     }
 }
 
-/// If it followed real time instead, a slow test would look like a clock that is set forward, and its leader would step down.
+/// If it followed real time instead, a slow test would look like a clock that is set forward, and its leader
+/// would step down.
 #[tokio::test(start_paused = true)]
 async fn wall_clock_follows_paused_tokio_time() {
     let before = TokioRuntime.wall_clock();

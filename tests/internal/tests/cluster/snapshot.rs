@@ -26,7 +26,8 @@ fn config() -> Config {
     }
 }
 
-/// A cluster of three with a crashed follower that needs a snapshot. Returns the cluster, the leader and that follower.
+/// A cluster of three with a crashed follower that needs a snapshot. Returns the cluster, the leader and that
+/// follower.
 async fn with_lagging_follower(state: StateKind) -> (Cluster, u64, u64) {
     let options = ClusterOptions { config: config(), state, ..ClusterOptions::default() };
     let cluster = Cluster::of_voters(3, options).await;
@@ -246,8 +247,8 @@ async fn writes_continue_during_snapshot_transfer_and_build() {
     history.check(&cluster.reader(lagging).view());
 }
 
-/// A failed snapshot build, for example on a full disk, must not stop the node: the cluster would lose a voter over a
-/// file that it does not need yet.
+/// A failed snapshot build, for example on a full disk, must not stop the node: the cluster would lose a
+/// voter over a file that it does not need yet.
 #[tokio::test(start_paused = true)]
 async fn failed_snapshot_build_is_not_fatal() {
     let cluster =
@@ -319,8 +320,8 @@ async fn snapshot_corrupted_in_transit_is_rejected_and_resent() {
     assert_eq!(cluster.metrics(leader).counters.snapshots_damaged, 0);
 }
 
-/// A persistent state machine does not need its snapshot, and builds a new one for its peers. A volatile one has lost
-/// the purged prefix of the log.
+/// A persistent state machine does not need its snapshot, and builds a new one for its peers. A volatile one
+/// has lost the purged prefix of the log.
 #[tokio::test(start_paused = true)]
 async fn corrupt_snapshot_prevents_start_unless_state_is_persistent() {
     for (state, starts) in [(StateKind::Persistent, true), (StateKind::Volatile, false)] {

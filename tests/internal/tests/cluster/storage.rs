@@ -16,8 +16,8 @@ async fn fatal(cluster: &Cluster, id: u64) -> Fatal {
     .await
 }
 
-/// Fails one node's store under load. That node must stop, the others must continue, and no write may be missing after
-/// the repair.
+/// Fails one node's store under load. That node must stop, the others must continue, and no write may be
+/// missing after the repair.
 async fn check_failure(
     is_leader: bool,
     break_store: impl FnOnce(&Cluster, u64),

@@ -118,7 +118,8 @@ impl LogStorageFactory<Kv> for Logs {
             let state = disk.0.lock().unwrap();
             (state.stored.clone(), state.truncated.clone(), state.is_corrupt, state.lock.clone())
         };
-        // Real stores lock their files, so the suite must drop a log and its readers before it reopens the log.
+        // Real stores lock their files, so the suite must drop a log and its readers before it reopens the
+        // log.
         if 2 < Arc::strong_count(&lock) {
             return Err(io::Error::other("the log is still open"));
         }

@@ -31,7 +31,8 @@ enum Fault {
     Dense,
     /// `apply` returns an error for an index beyond 32 bits.
     RejectsHighIndexes,
-    /// An install keeps the application's keys that the snapshot lacks, and all sample commands write one key.
+    /// An install keeps the application's keys that the snapshot lacks, and all sample commands write one
+    /// key.
     MergedWithOneKey,
     /// Of two writes to a key in one batch the first wins, and each sample number has a key of its own.
     FirstWriteWinsWithUniqueKeys,

@@ -1,4 +1,5 @@
-//! Stores on a journal with a page cache, each with one bug that only a crash, a failed fsync or a race shows.
+//! Stores on a journal with a page cache, each with one bug that only a crash, a failed fsync or a race
+//! shows.
 
 mod log;
 mod state;

@@ -1,5 +1,5 @@
-//! Runs the conformance suites. The implementations in this workspace must pass, and deliberately broken ones must
-//! fail.
+//! Runs the conformance suites. The implementations in this workspace must pass, and deliberately broken ones
+//! must fail.
 
 mod broken_log;
 mod broken_network;
@@ -19,7 +19,8 @@ mod wrappers;
 
 use openconsensus_tests::conformance::Report;
 
-/// Asserts that `check` has caught `fault`, and that some other check has passed. Returns the text of the report.
+/// Asserts that `check` has caught `fault`, and that some other check has passed. Returns the text of the
+/// report.
 fn assert_report_blames(report: &Report, fault: impl std::fmt::Debug, check: &str) -> String {
     let failed = report.failed();
     assert!(failed.contains(&check), "{fault:?} is not caught by {check}, but by {failed:?}\n{report}");

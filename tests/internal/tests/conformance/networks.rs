@@ -37,7 +37,8 @@ impl NetworkFactory<Kv> for Grpc {
         let server = GrpcServer::bind(place.cloned().unwrap_or_else(unused_address)).await;
         let server = server.expect("a free local port");
         let node = server.local_addr().to_string();
-        // A connect timeout discards the queued messages. The checks expect no loss, also if the machine pauses.
+        // A connect timeout discards the queued messages. The checks expect no loss, also if the machine
+        // pauses.
         let config =
             GrpcConfig { backoff_ms_max: 200, connect_timeout_ms: 20_000, ..GrpcConfig::new("conformance") };
         let network = GrpcNetwork::new(config, id).expect("a valid configuration");

@@ -1,4 +1,5 @@
-//! On the supplied disk, the suites pass an unusual but correct database, and catch the bugs that lose its data.
+//! On the supplied disk, the suites pass an unusual but correct database, and catch the bugs that lose its
+//! data.
 
 #![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 

@@ -1,7 +1,9 @@
-//! Measures the suites: plants one bug at a time in every field and variant that a part carries, and requires that each is caught.
+//! Measures the suites: plants one bug at a time in every field and variant that a part carries, and requires
+//! that each is caught.
 //!
-//! The broken parts call [`carry`] wherever they store or send a value. A first run records the serde forms of those values, from which
-//! [`bugs`] derives the bugs. A field that the samples leave at its default, or too small, therefore shows as a surviving bug.
+//! The broken parts call [`carry`] wherever they store or send a value. A first run records the serde forms
+//! of those values, from which [`bugs`] derives the bugs. A field that the samples leave at its default, or
+//! too small, therefore shows as a surviving bug.
 
 mod bugs;
 
@@ -66,9 +68,11 @@ fn variant_without_a_sample_is_noticed() {
     assert!(text.contains("no sample of [\"VoteRequest\""), "{text}");
 }
 
-/// Asserts that `checks` pass without a bug, and catch every bug with its field and harm. Returns the number of bugs.
+/// Asserts that `checks` pass without a bug, and catch every bug with its field and harm. Returns the number
+/// of bugs.
 ///
-/// These checks come first in their suite, and create `parts` disks or nodes. The later ones get none, which saves their time.
+/// These checks come first in their suite, and create `parts` disks or nodes. The later ones get none, which
+/// saves their time.
 fn measure(checks: &[&str], parts: usize, suite: &dyn Fn() -> Report) -> usize {
     openconsensus_tests::conformance::hide_check_names();
     let run = |bug| {
@@ -133,7 +137,8 @@ pub(crate) fn new_part() {
     });
 }
 
-/// Whether the bug could affect a message with this body. Converting all messages would take most of the time.
+/// Whether the bug could affect a message with this body. Converting all messages would take most of the
+/// time.
 pub(crate) fn may_affect(body: &Body<Kv>) -> bool {
     RUN.with_borrow(|run| {
         run.as_ref().and_then(|run| run.bug.as_ref()?.body_variant()).is_none_or(|variant| {

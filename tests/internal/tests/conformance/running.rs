@@ -120,7 +120,8 @@ impl Drop for Dropped {
     }
 }
 
-/// Runs the calling test again in another process, and there the suite. Returns whether that has passed, and its output.
+/// Runs the calling test again in another process, and there the suite. Returns whether that has passed, and
+/// its output.
 fn run(checks: &str, behaviour: &str) -> (bool, String) {
     if env::var_os("LOG_BEHAVIOUR").is_some() {
         // An expected skip need not be selected.

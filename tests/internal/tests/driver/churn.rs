@@ -1,5 +1,5 @@
-//! Clients read and write under random faults. Their history must be linearizable, and the cluster must recover without an operator.
-//! The `simulate_driver` program runs thousands of seeds.
+//! Clients read and write under random faults. Their history must be linearizable, and the cluster must
+//! recover without an operator. The `simulate_driver` program runs thousands of seeds.
 
 use openconsensus_tests::FeaturePairs;
 use openconsensus_tests::sim_runtime::{FeatureCampaign, KvCampaign, Sim, for_seeds};
@@ -58,19 +58,22 @@ fn leader_stays_until_its_build_counts_as_hung() {
     [144, 180].into_iter().for_each(check_seed);
 }
 
-/// A leader with a full disk hears only the witness, and the other voter has lost an election in a later term.
+/// A leader with a full disk hears only the witness, and the other voter has lost an election in a later
+/// term.
 #[test]
 fn full_leader_gives_way_although_a_voter_is_in_a_later_term() {
     check_seed(42_885_880);
 }
 
-/// The transport delivers a forwarded write long after it has ended as `Unknown`, when the members are equal already.
+/// The transport delivers a forwarded write long after it has ended as `Unknown`, when the members are equal
+/// already.
 #[test]
 fn group_converges_after_a_late_forwarded_write() {
     check_seed(42_886_366);
 }
 
-/// The build for a peer blocks the `apply` of all groups on the leader's host, and the only other full voter cannot build.
+/// The build for a peer blocks the `apply` of all groups on the leader's host, and the only other full voter
+/// cannot build.
 #[test]
 fn leader_that_builds_for_a_peer_stays_on_its_stalled_host() {
     check_seed(28_450_227);

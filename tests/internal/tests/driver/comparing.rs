@@ -22,8 +22,8 @@ use openconsensus_tests::{LinkFaults, StateKind, put};
 
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// A non-deterministic application. A put to the key "skew" stores a wrong value on the nodes that the value lists. The
-/// key "digest" holds per-node digest faults, such as "hang 3".
+/// A non-deterministic application. A put to the key "skew" stores a wrong value on the nodes that the value
+/// lists. The key "digest" holds per-node digest faults, such as "hang 3".
 struct Skewed {
     stores: KvApplication,
     /// The number of digests in progress across all nodes. Each holds a view of the state.

@@ -12,8 +12,8 @@ const DISK: Duration = Duration::from_millis(5);
 const APPLY: Duration = Duration::from_millis(3);
 const WRITES: u64 = 20;
 
-/// Makes sequential writes to a cluster of three. Returns the leader's histograms before and after the writes, followed
-/// by those of the followers.
+/// Makes sequential writes to a cluster of three. Returns the leader's histograms before and after the
+/// writes, followed by those of the followers.
 fn run(seed: u64) -> Vec<Arc<Histograms>> {
     let sim = Sim::new(seed);
     sim.run(async {

@@ -123,8 +123,8 @@ async fn grow(cluster: &Cluster, count: u64) {
     }
 }
 
-/// Injects faults from a random step of the addition of `new` on, and then repairs them. The steps are too short for
-/// faults at random times to hit them often.
+/// Injects faults from a random step of the addition of `new` on, and then repairs them. The steps are too
+/// short for faults at random times to hit them often.
 async fn disturb(cluster: &Cluster, new: u64) {
     let mut random = cluster.world().generator();
     let step = random.u8(..4);

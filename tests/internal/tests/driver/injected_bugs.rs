@@ -1,5 +1,5 @@
-//! Injects bugs into stores and clients, and checks that the simulation detects each. Without these tests, a simulation
-//! that checks nothing would pass too.
+//! Injects bugs into stores and clients, and checks that the simulation detects each. Without these tests, a
+//! simulation that checks nothing would pass too.
 
 use std::io;
 use std::time::Duration;
@@ -198,8 +198,8 @@ fn detects_append_acknowledged_before_durable() {
     let panic = first_failure("a log that acknowledges too early", |sim| {
         sim.run(keep_writing(sim, Bug::AcknowledgesTooEarly, what));
     });
-    // The leader does not resend entries that a follower acknowledged and then lost, so the members may also never
-    // converge.
+    // The leader does not resend entries that a follower acknowledged and then lost, so the members may also
+    // never converge.
     let symptoms =
         ["is lost", "differ at index", "has stopped", "does not start", "has fallen", "to be equal"];
     assert!(symptoms.iter().any(|symptom| panic.contains(symptom)), "{panic}");

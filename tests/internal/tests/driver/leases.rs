@@ -50,8 +50,8 @@ fn lease_reads(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).counters.reads_by_lease
 }
 
-/// Suspending the leader's machine stops its monotonic clock, so by that clock the lease is still valid on resume. A
-/// client then reads before any message has reached the old leader.
+/// Suspending the leader's machine stops its monotonic clock, so by that clock the lease is still valid on
+/// resume. A client then reads before any message has reached the old leader.
 #[test]
 fn suspended_leader_does_not_use_stale_lease() {
     for seed in 1..=10 {
@@ -114,8 +114,9 @@ fn paused_leader_does_not_use_stale_lease() {
     }
 }
 
-/// After a wall-clock jump the leader cannot tell how much time has passed, so it drops its lease. The next heartbeat
-/// round renews it. There is no election, since the clock does not get half a second ahead of log time.
+/// After a wall-clock jump the leader cannot tell how much time has passed, so it drops its lease. The next
+/// heartbeat round renews it. There is no election, since the clock does not get half a second ahead of log
+/// time.
 #[test]
 fn lease_is_renewed_after_wall_clock_jump_without_election() {
     let sim = Sim::new(7);
@@ -141,8 +142,8 @@ fn lease_is_renewed_after_wall_clock_jump_without_election() {
     });
 }
 
-/// A restarted node applies up to its commit hint before it serves any read, because clients may already have seen that
-/// state.
+/// A restarted node applies up to its commit hint before it serves any read, because clients may already have
+/// seen that state.
 #[test]
 fn restarted_node_serves_no_read_below_commit_hint() {
     for seed in 1..=5 {

@@ -1,5 +1,5 @@
-//! A group on a `Host` must be as live as a standalone group. These tests run complete nodes in virtual time, through
-//! the public API.
+//! A group on a `Host` must be as live as a standalone group. These tests run complete nodes in virtual time,
+//! through the public API.
 
 mod addition;
 mod any_clocks;

@@ -8,8 +8,8 @@ use openconsensus_tests::{StateKind, put};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// One follower lacks the committed entries, the leader is down, and the only other node that had them restarts empty.
-/// The two must not elect a leader.
+/// One follower lacks the committed entries, the leader is down, and the only other node that had them
+/// restarts empty. The two must not elect a leader.
 #[test]
 fn wiped_node_loses_no_committed_write_and_can_be_replaced() {
     for_seeds("cargo test -p openconsensus-internal-tests --test driver wiped_node", 10, |sim| {
@@ -56,8 +56,9 @@ fn wiped_node_loses_no_committed_write_and_can_be_replaced() {
     });
 }
 
-/// `replace` must not return once the final membership is merely appended. If the leader crashed then, the entry could
-/// be lost, and the quorum would still need the old node, which the operator believes to be removed.
+/// `replace` must not return once the final membership is merely appended. If the leader crashed then, the
+/// entry could be lost, and the quorum would still need the old node, which the operator believes to be
+/// removed.
 #[test]
 fn replace_returns_only_after_commit() {
     for_seeds("cargo test -p openconsensus-internal-tests --test driver replace_returns", 10, |sim| {

@@ -1,5 +1,5 @@
-//! Deterministic simulation of the real driver: tests of the executor, clusters that run on it, and injected bugs that
-//! it must detect.
+//! Deterministic simulation of the real driver: tests of the executor, clusters that run on it, and injected
+//! bugs that it must detect.
 
 mod bootstrap;
 mod churn;

@@ -1,5 +1,6 @@
-//! Multi-Raft under random faults: clients read and write while hosts are killed, paused and partitioned, disks fail,
-//! and replicas move. Each group's history must be linearizable, and every group must recover without an operator.
+//! Multi-Raft under random faults: clients read and write while hosts are killed, paused and partitioned,
+//! disks fail, and replicas move. Each group's history must be linearizable, and every group must recover
+//! without an operator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use openconsensus_tests::sim_runtime::{
     Disturbances, KvWorkload, Sim, SimGroup, SimHosts, SimOptions, WorkloadOptions, for_seeds,
 };
 
-/// The default number of seeds, which is low because each takes seconds. The `SEEDS` environment variable overrides it.
+/// The default number of seeds, which is low because each takes seconds. The `SEEDS` environment variable
+/// overrides it.
 const SEEDS: u64 = 1;
 const GROUPS: u64 = 20;
 
@@ -111,8 +113,8 @@ async fn start_empty(sim: &Sim, count: u64) -> Hosts {
     SimHosts::start_all(sim, options, addresses, move |host| disks[&host].clone()).await
 }
 
-/// Kills a host while all groups are quiesced. Every group must elect a leader soon, without a client request to wake
-/// it.
+/// Kills a host while all groups are quiesced. Every group must elect a leader soon, without a client request
+/// to wake it.
 async fn check_failover_after_host_crash(hosts: &Hosts) {
     join_all(hosts.groups().into_iter().map(promote_all)).await;
     hosts.rest().await;
@@ -131,8 +133,8 @@ async fn check_failover_after_host_crash(hosts: &Hosts) {
     hosts.start(dead).await;
 }
 
-/// Stops the leader of each quiesced group while its host stays up. Client requests must wait for the election, then
-/// succeed.
+/// Stops the leader of each quiesced group while its host stays up. Client requests must wait for the
+/// election, then succeed.
 async fn check_failover_after_leaders_stop(hosts: &Hosts) {
     hosts.rest().await;
     for group in hosts.groups() {

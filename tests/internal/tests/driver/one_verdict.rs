@@ -1,4 +1,5 @@
-//! One verdict about a state: the library finds it, it outlives terms, restarts and recoveries, and a correct program never gets one.
+//! One verdict about a state: the library finds it, it outlives terms, restarts and recoveries, and a correct
+//! program never gets one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

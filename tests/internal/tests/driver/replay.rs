@@ -1,4 +1,5 @@
-//! A state machine that avoids a replay: the snapshots of a graceful stop and for an empty node, in virtual time.
+//! A state machine that avoids a replay: the snapshots of a graceful stop and for an empty node, in virtual
+//! time.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! Client sessions on complete nodes: deduplication survives a snapshot install, and sessions work after a restart.
+//! Client sessions on complete nodes: deduplication survives a snapshot install, and sessions work after a
+//! restart.
 
 use std::time::Duration;
 
@@ -50,8 +51,8 @@ fn new_leader_deduplicates_with_sessions_from_snapshot() {
     }
 }
 
-/// After a long downtime, the first write expires all earlier sessions. That includes any session id that the node
-/// issues before it has replayed its log.
+/// After a long downtime, the first write expires all earlier sessions. That includes any session id that the
+/// node issues before it has replayed its log.
 #[test]
 fn session_works_right_after_long_downtime() {
     for kind in [StateKind::Volatile, StateKind::Persistent] {

@@ -80,7 +80,8 @@ impl Place {
     }
 }
 
-/// The outcome of each call in each [`Place`]. `!` marks those that follow a warning, and `-` is a call that keeps waiting.
+/// The outcome of each call in each [`Place`]. `!` marks those that follow a warning, and `-` is a call that
+/// keeps waiting.
 const TABLE: &str = "
 call                   Uninitialized Removed            Wiped         Witness            Learner            CutOff
 Session::write         -!            WrongNode          WrongNode!    WrongNode          Ok                 -!

@@ -1,5 +1,5 @@
-//! A leader that gets heartbeat responses but cannot commit steps down. If no other node can commit either, leaders
-//! back off instead of stepping down repeatedly.
+//! A leader that gets heartbeat responses but cannot commit steps down. If no other node can commit either,
+//! leaders back off instead of stepping down repeatedly.
 
 use std::assert_matches;
 use std::cell::RefCell;
@@ -25,8 +25,8 @@ fn led_by_node_1(voters: u64) -> Cluster {
 /// The deadline for a new leader: the stall timeout plus an election.
 const FAILOVER_MS: u64 = STALL_MS + 4 * ELECTION_TIMEOUT_MS;
 
-/// The bulk connection hangs while the control connection works. Heartbeats alone would keep the leader in place
-/// forever, although the two followers could commit.
+/// The bulk connection hangs while the control connection works. Heartbeats alone would keep the leader in
+/// place forever, although the two followers could commit.
 #[test]
 fn leader_steps_down_if_appends_are_lost() {
     let mut cluster = led_by_node_1(3);
@@ -65,7 +65,8 @@ fn undeliverable_entry_blocks_writes_only_temporarily() {
     assert_eq!([poison, blocked].map(|write| cluster.outcome(write)), [Outcome::Dropped; 2]);
 }
 
-/// The leader reaches two of four followers, and the disk of one hangs. The other three followers form a quorum.
+/// The leader reaches two of four followers, and the disk of one hangs. The other three followers form a
+/// quorum.
 #[test]
 fn leader_steps_down_if_disk_in_its_quorum_hangs() {
     let mut cluster = led_by_node_1(5);
@@ -98,8 +99,8 @@ fn leader_that_returns_soon_waits_twice_as_long_until_it_has_led_without_trouble
     }
 }
 
-/// All appends are lost, so no leader can commit. Ten minutes of that cause only a few elections, at growing intervals,
-/// and the cluster recovers soon after the network does.
+/// All appends are lost, so no leader can commit. Ten minutes of that cause only a few elections, at growing
+/// intervals, and the cluster recovers soon after the network does.
 #[test]
 fn step_downs_back_off_if_no_leader_can_commit() {
     let mut cluster = led_by_node_1(3);
@@ -138,7 +139,8 @@ fn stalled_quorum_does_not_inflate_term() {
     assert_eq!(cluster.outcome(write), Outcome::Applied, "{}", cluster.describe());
 }
 
-/// A 4 MiB entry on a 1 MiB/s link takes longer than the stall timeout for small entries, but is making progress.
+/// A 4 MiB entry on a 1 MiB/s link takes longer than the stall timeout for small entries, but is making
+/// progress.
 #[test]
 fn slow_large_entry_is_not_a_stall() {
     let mut cluster = led_by_node_1(3);
@@ -166,7 +168,8 @@ fn failed_transfers_do_not_hide_a_stall() {
     assert!(term < cluster.term(2), "{}", cluster.describe());
 }
 
-/// The leader's links carry one append per 200 ms, and it gets a write every 50 ms, so each write waits longer.
+/// The leader's links carry one append per 200 ms, and it gets a write every 50 ms, so each write waits
+/// longer.
 #[test]
 fn leader_with_thin_links_stays_while_it_commits() {
     let mut cluster = led_by_node_1(3);
@@ -185,8 +188,8 @@ fn leader_with_thin_links_stays_while_it_commits() {
     assert_eq!(cluster.commands(1).len(), 15);
 }
 
-/// The leader's messages wait in a long queue, so it loses its quorum while the followers still get its heartbeats. Its election timer
-/// would expire long before theirs.
+/// The leader's messages wait in a long queue, so it loses its quorum while the followers still get its
+/// heartbeats. Its election timer would expire long before theirs.
 #[test]
 fn leader_with_congested_links_is_not_reelected() {
     let mut cluster = led_by_node_1(3);
@@ -195,7 +198,8 @@ fn leader_with_congested_links_is_not_reelected() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
-/// The heartbeats that queue on the leader's uplink outlast the delay of its campaign, and its vote requests follow them.
+/// The heartbeats that queue on the leader's uplink outlast the delay of its campaign, and its vote requests
+/// follow them.
 #[test]
 fn former_leader_campaigns_only_after_its_queued_heartbeats() {
     let mut cluster = led_by_node_1(3);
@@ -284,8 +288,8 @@ fn intercept_snapshot(cluster: &mut Cluster) -> Letter {
     panic!("no snapshot is sent:\n{}", cluster.describe());
 }
 
-/// No quorum needs a learner, so a snapshot to one must not suppress stall detection, whether it hangs or fails
-/// repeatedly.
+/// No quorum needs a learner, so a snapshot to one must not suppress stall detection, whether it hangs or
+/// fails repeatedly.
 #[test]
 fn snapshot_to_learner_does_not_mask_stall() {
     for is_rejected in [false, true] {
@@ -304,8 +308,8 @@ fn snapshot_to_learner_does_not_mask_stall() {
     }
 }
 
-/// One of three voters is down, and the other follower needs a snapshot that takes a minute. No leader could commit
-/// before it arrives.
+/// One of three voters is down, and the other follower needs a snapshot that takes a minute. No leader could
+/// commit before it arrives.
 #[test]
 fn snapshot_needed_for_quorum_is_not_a_stall() {
     let mut cluster = with_an_isolated_voter_that_needs_a_snapshot(3);
@@ -321,8 +325,8 @@ fn snapshot_needed_for_quorum_is_not_a_stall() {
     assert_eq!(cluster.commands(3), [1, 7], "{}", cluster.describe());
 }
 
-/// The snapshot would complete the leader's quorum, but hangs. Another leader could commit without it. With three
-/// voters, that successor needs the acknowledgement of the old leader.
+/// The snapshot would complete the leader's quorum, but hangs. Another leader could commit without it. With
+/// three voters, that successor needs the acknowledgement of the old leader.
 #[test]
 fn hung_snapshot_to_voter_does_not_mask_stall() {
     for voters in [3, 5] {

@@ -1,4 +1,5 @@
-//! Rules that delay a change of leader or choose the successor, each in a situation that goes wrong without it.
+//! Rules that delay a change of leader or choose the successor, each in a situation that goes wrong without
+//! it.
 
 use std::assert_matches;
 use std::cell::RefCell;
@@ -114,7 +115,8 @@ fn two_leaders_that_cannot_commit_do_not_keep_choosing_each_other() {
     assert_matches!(cluster.leader(), Some(1..=3), "{}", cluster.describe());
 }
 
-/// The late recovery that the book lists. Each of nodes 4 and 5 has the other's entries and reports no fault, so it ranks first.
+/// The late recovery that the book lists. Each of nodes 4 and 5 has the other's entries and reports no fault,
+/// so it ranks first.
 #[test]
 fn two_leaders_whose_appends_reach_only_each_other_stop_writes_for_four_stall_timeouts() {
     let stall = Tuning::default().write_stall_timeout_ms;

@@ -1,4 +1,5 @@
-//! A membership records only its latest former members. What their records catch, before and after they are forgotten.
+//! A membership records only its latest former members. What their records catch, before and after they are
+//! forgotten.
 
 use std::assert_matches;
 use std::collections::BTreeSet;

@@ -36,8 +36,8 @@ fn led_by_node_1(config: Config) -> Cluster {
     cluster
 }
 
-/// The receiving node replies once it knows that the final membership is committed, even if the change removes that
-/// node or goes through joint consensus.
+/// The receiving node replies once it knows that the final membership is committed, even if the change
+/// removes that node or goes through joint consensus.
 #[test]
 fn any_member_accepts_change_and_replies_on_completion() {
     let mut cluster = Cluster::of(5);

@@ -98,8 +98,8 @@ fn copy_that_shares_its_commands_counts_as_lost() {
     assert_eq!(cluster.outcome(writes[0]), Outcome::Applied);
 }
 
-/// Appending it would reorder the writes of a stream. A duplicate of an executed write must get no rejection, which could overtake
-/// the first response.
+/// Appending it would reorder the writes of a stream. A duplicate of an executed write must get no rejection,
+/// which could overtake the first response.
 #[test]
 fn write_that_the_leader_has_stopped_waiting_for_is_rejected() {
     let mut cluster = Cluster::of(3);
@@ -368,7 +368,8 @@ fn leader_evaluates_condition_of_forwarded_write() {
     assert_eq!(write(Condition::Term(term)), Outcome::Applied);
 }
 
-/// After `Outdated`, the caller would look for its first attempt in the deposed leader's log, and conclude that there was none.
+/// After `Outdated`, the caller would look for its first attempt in the deposed leader's log, and conclude
+/// that there was none.
 #[test]
 fn deposed_leader_does_not_judge_a_session_write_of_a_later_term() {
     let mut cluster = Cluster::of(5);

@@ -10,8 +10,8 @@ use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter
 /// The default `election_timeout_ms`.
 const PROMISE_MS: u64 = 150;
 
-/// Moves leadership from 1 to 2 while the disk of 3 is slow, then partitions 1 from 2 until the promise of 1 has expired.
-/// Also returns a delayed heartbeat from 1 to 3.
+/// Moves leadership from 1 to 2 while the disk of 3 is slow, then partitions 1 from 2 until the promise of 1
+/// has expired. Also returns a delayed heartbeat from 1 to 3.
 fn leader_that_reaches_only_a_slow_voter() -> (Cluster, Letter) {
     let config = Config { lease_clock_drift_ppm_max: Some(10_000), ..Config::default() };
     let mut cluster = Cluster::with_config(3, config);

@@ -1,4 +1,5 @@
-//! Health reports, the ranking of successors, and a sick leader's hand-over, rule by rule. The simulator covers lasting faults at random.
+//! Health reports, the ranking of successors, and a sick leader's hand-over, rule by rule. The simulator
+//! covers lasting faults at random.
 
 use std::assert_matches;
 

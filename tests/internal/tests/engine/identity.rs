@@ -52,7 +52,8 @@ pub(super) fn bootstrapped() -> Cluster {
     cluster
 }
 
-/// Adds a learner as the driver does: the harness does not respond to the identity request on the new node's behalf.
+/// Adds a learner as the driver does: the harness does not respond to the identity request on the new node's
+/// behalf.
 pub(super) fn add(cluster: &mut Cluster, leader: u64, id: u64) -> RequestId {
     let (request, change) = (cluster.request(), MembershipChange::AddLearners(nodes([id])));
     cluster.step(leader, Input::ChangeMembership { request, change, expected: None });
@@ -68,7 +69,8 @@ pub(super) fn join_error(cluster: &Cluster, request: RequestId) -> JoinError<Tes
     }
 }
 
-/// The bootstrap node starts as the only voter, so no empty store has to vote. The others are promoted automatically.
+/// The bootstrap node starts as the only voter, so no empty store has to vote. The others are promoted
+/// automatically.
 #[test]
 fn bootstrap_starts_with_one_voter_and_promotes_the_others() {
     let cluster = bootstrapped();
@@ -78,8 +80,8 @@ fn bootstrap_starts_with_one_voter_and_promotes_the_others() {
     assert_eq!(cluster.membership(2).store(3), Some(StoreId::new(3)));
 }
 
-/// The bootstrap node crashes while only it has the first entry. That entry records the remaining steps, so the request
-/// need not be repeated.
+/// The bootstrap node crashes while only it has the first entry. That entry records the remaining steps, so
+/// the request need not be repeated.
 #[test]
 fn bootstrap_resumes_after_crash() {
     let mut cluster = with_empty_stores(1..=3);
@@ -106,7 +108,8 @@ fn with_a_write_that_node_3_lacks() -> Cluster {
     cluster
 }
 
-/// Node 2 restarts with an empty disk while node 1 is down. Nodes 2 and 3 must not elect a leader that lacks the write.
+/// Node 2 restarts with an empty disk while node 1 is down. Nodes 2 and 3 must not elect a leader that lacks
+/// the write.
 #[test]
 fn node_with_lost_disk_does_not_vote() {
     let mut cluster = with_a_write_that_node_3_lacks();
@@ -120,8 +123,8 @@ fn node_with_lost_disk_does_not_vote() {
     assert_eq!(cluster.commands(3), [7]);
 }
 
-/// Node 2 restarts on a copy of the directory of node 3. It is a voter in that membership, so it campaigns, but the
-/// vote of node 3 is addressed to the original store of node 2.
+/// Node 2 restarts on a copy of the directory of node 3. It is a voter in that membership, so it campaigns,
+/// but the vote of node 3 is addressed to the original store of node 2.
 #[test]
 fn node_on_copied_directory_neither_wins_nor_votes() {
     let mut cluster = with_a_write_that_node_3_lacks();
@@ -137,9 +140,9 @@ fn node_on_copied_directory_neither_wins_nor_votes() {
     assert!(cluster.metrics(1).peers[&2].replaced);
 }
 
-/// Node 2 acknowledges an entry and restarts with an empty disk before the entry is durable on the leader. Counting
-/// both copies would commit an entry that only one disk has. A late response from the lost store must not make node 2
-/// count again.
+/// Node 2 acknowledges an entry and restarts with an empty disk before the entry is durable on the leader.
+/// Counting both copies would commit an entry that only one disk has. A late response from the lost store
+/// must not make node 2 count again.
 #[test]
 fn acknowledgement_from_lost_disk_does_not_commit() {
     let mut cluster = bootstrapped();
@@ -169,8 +172,8 @@ fn acknowledgement_from_lost_disk_does_not_commit() {
     assert_eq!(cluster.commands(1), [7], "node 3 completes the quorum");
 }
 
-/// The bootstrap node restarts on an early copy of the directory of node 3, in whose membership it is the only voter.
-/// Electing itself would create a second leader.
+/// The bootstrap node restarts on an early copy of the directory of node 3, in whose membership it is the
+/// only voter. Electing itself would create a second leader.
 #[test]
 fn bootstrap_node_on_copied_directory_does_not_elect_itself() {
     let mut cluster = bootstrapped();
@@ -185,10 +188,10 @@ fn bootstrap_node_on_copied_directory_does_not_elect_itself() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1), "{}", cluster.describe());
 }
 
-/// The store id matches, so the loss of votes and entries is not immediately visible. The leader that counted those
-/// entries detects it with the next heartbeat. From then on the node is in no quorum and does not vote, even after a
-/// restart. If the leader fails first, entries that only these two nodes had are lost; no identity check can prevent
-/// that.
+/// The store id matches, so the loss of votes and entries is not immediately visible. The leader that counted
+/// those entries detects it with the next heartbeat. From then on the node is in no quorum and does not vote,
+/// even after a restart. If the leader fails first, entries that only these two nodes had are lost; no
+/// identity check can prevent that.
 #[test]
 fn leader_detects_store_restored_from_backup() {
     for (before, after) in (0..4).flat_map(|before| (1..6).map(move |after| (before, after))) {
@@ -222,8 +225,8 @@ fn leader_detects_store_restored_from_backup() {
     }
 }
 
-/// Replicating to the new store would let it vote again. The leader reports the data loss and sends it no entries, so
-/// that an operator adds the node under a new id.
+/// Replicating to the new store would let it vote again. The leader reports the data loss and sends it no
+/// entries, so that an operator adds the node under a new id.
 #[test]
 fn member_with_new_store_is_reported_and_excluded_from_quorum() {
     let mut cluster = bootstrapped();
@@ -241,7 +244,8 @@ fn member_with_new_store_is_reported_and_excluded_from_quorum() {
     assert_eq!(cluster.commands(1), [0; 0], "a quorum has lost its data or is down");
 }
 
-/// A wrong address must not be reported as data loss, and the report must clear once the address is corrected.
+/// A wrong address must not be reported as data loss, and the report must clear once the address is
+/// corrected.
 #[test]
 fn address_of_another_cluster_is_not_data_loss() {
     let mut cluster = bootstrapped();
@@ -277,7 +281,8 @@ fn node_of_another_cluster_is_not_added() {
     assert_eq!(other.role(4), RoleName::Leader);
 }
 
-/// Node 1 adds node 4 while the two are partitioned from the other voters, which elect a leader. Returns that leader, after the heal.
+/// Node 1 adds node 4 while the two are partitioned from the other voters, which elect a leader. Returns that
+/// leader, after the heal.
 fn with_truncated_addition() -> (Cluster, u64) {
     let mut cluster = bootstrapped();
     place_store(&mut cluster, 4, 40);
@@ -381,7 +386,8 @@ fn store_of_a_current_or_former_member_does_not_join_under_a_new_id() {
     }
 }
 
-/// A recovered or restored cluster has a new id. The node may have entries that the survivor or the backup lacked.
+/// A recovered or restored cluster has a new id. The node may have entries that the survivor or the backup
+/// lacked.
 #[test]
 fn node_with_a_truncated_addition_joins_no_other_cluster() {
     let (mut cluster, _) = with_truncated_addition();
@@ -409,8 +415,8 @@ fn unreachable_node_is_not_added() {
     assert_eq!(join_error(&cluster, request), JoinError::Silent { nodes: BTreeSet::from([4]), reason: None });
 }
 
-/// A removal needs no identity check. It must not cancel the timer of a pending check, which would then never complete
-/// and would block all later additions.
+/// A removal needs no identity check. It must not cancel the timer of a pending check, which would then never
+/// complete and would block all later additions.
 #[test]
 fn removal_does_not_cancel_pending_identity_check() {
     let mut cluster = bootstrapped();
@@ -462,7 +468,8 @@ fn addition_whose_handshake_ends_during_a_joint_change_is_rejected() {
     assert_matches!(reply, Some(Reply::ChangeMembershipFailed(ChangeMembershipError::InProgress { .. })));
 }
 
-/// Node 3 has heard from the founder, but lacks the entry that lists node 2. It must not look like a node of another cluster.
+/// Node 3 has heard from the founder, but lacks the entry that lists node 2. It must not look like a node of
+/// another cluster.
 #[test]
 fn late_bootstrap_is_told_of_the_founder() {
     let mut cluster = with_empty_stores(1..=3);

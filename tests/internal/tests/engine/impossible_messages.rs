@@ -12,8 +12,8 @@ use openconsensus_tests::panics;
 
 use super::known_bugs::common::append_response;
 
-/// A node that adopted `u64::MAX` would overflow in its next campaign, so one faulty peer could stop every node it
-/// reaches.
+/// A node that adopted `u64::MAX` would overflow in its next campaign, so one faulty peer could stop every
+/// node it reaches.
 #[test]
 fn maximum_term_is_not_adopted() {
     let mut cluster = Cluster::of(3);
@@ -69,8 +69,8 @@ fn maximum_index_does_not_overflow() {
     assert_eq!(cluster.commands(3), [7]);
 }
 
-/// A follower must not assume that everything up to its commit index matches the leader. If it has committed 3(t2) and
-/// accepts entries that follow 3(t1), the histories diverge silently.
+/// A follower must not assume that everything up to its commit index matches the leader. If it has committed
+/// 3(t2) and accepts entries that follow 3(t1), the histories diverge silently.
 #[test]
 fn leader_contradicting_committed_entry_stops_node() {
     let id = LogId::new;
@@ -152,7 +152,8 @@ fn append_starting_in_purged_prefix_is_accepted() {
     assert_eq!((cluster.committed(3), cluster.commands(3)), (6, vec![7, 8, 9, 10]));
 }
 
-/// An adopted term spreads through responses, so a faulty peer could push every node close to the maximum term.
+/// An adopted term spreads through responses, so a faulty peer could push every node close to the maximum
+/// term.
 #[test]
 fn huge_term_jump_is_rejected_and_reported() {
     let leap_max = 1 << 32;

@@ -48,8 +48,8 @@ fn write_commits_within_three_heartbeats_after_link_recovers() {
     }
 }
 
-/// One of three nodes is down, so every commit needs the one remaining link, which loses 20% of its messages. Backing
-/// off after each loss would stall writes for more than a second.
+/// One of three nodes is down, so every commit needs the one remaining link, which loses 20% of its messages.
+/// Backing off after each loss would stall writes for more than a second.
 #[test]
 #[ignore = "needs a long run"]
 fn lossy_link_pauses_writes_only_briefly() {
@@ -76,8 +76,8 @@ fn lossy_link_pauses_writes_only_briefly() {
     assert!(pauses[94] <= 400, "{pauses:?} ms");
 }
 
-/// `TimeoutNow` is repeated with the periodic heartbeats. Read rounds must not postpone those, or the transfer would
-/// time out.
+/// `TimeoutNow` is repeated with the periodic heartbeats. Read rounds must not postpone those, or the
+/// transfer would time out.
 #[test]
 fn lost_timeout_now_is_repeated_under_read_load() {
     let mut cluster = led_by_node_1(3, Config::default());
@@ -92,8 +92,8 @@ fn lost_timeout_now_is_repeated_under_read_load() {
     assert_matches!(cluster.reply(transfer), Some(Reply::Transferred { leader: 2 }));
 }
 
-/// During a rollout of longer timeouts, a leader that skips heartbeats according to its own timeout would make
-/// followers with the old timeout campaign.
+/// During a rollout of longer timeouts, a leader that skips heartbeats according to its own timeout would
+/// make followers with the old timeout campaign.
 #[test]
 fn followers_with_shorter_timeouts_keep_busy_leader() {
     let long = Config { election_timeout_ms: 1_500, ..Config::default() };
@@ -113,9 +113,9 @@ fn followers_with_shorter_timeouts_keep_busy_leader() {
     assert_eq!(vote_requests, [0, 0], "{}", cluster.describe());
 }
 
-/// A network that delivers each message in its own task reorders appends, and the follower rejects those that arrive
-/// early. If every stale rejection restarted replication, a 128 MiB backlog would cost 4 GiB, and with small appends it
-/// would never finish.
+/// A network that delivers each message in its own task reorders appends, and the follower rejects those that
+/// arrive early. If every stale rejection restarted replication, a 128 MiB backlog would cost 4 GiB, and with
+/// small appends it would never finish.
 #[test]
 fn reordered_appends_have_bounded_retransmission() {
     const COMMANDS: u64 = 4_000;
@@ -205,8 +205,8 @@ fn only_forced_campaign_deposes_leader() {
     assert!(cluster.is_leader(next), "the campaign succeeds without a live leader");
 }
 
-/// A catch-up read that races with a truncation may return entries of both the old and the new log. Checking only the
-/// last entry would send the peer a sequence that no leader ever had.
+/// A catch-up read that races with a truncation may return entries of both the old and the new log. Checking
+/// only the last entry would send the peer a sequence that no leader ever had.
 #[test]
 fn entries_read_across_truncation_are_not_sent() {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };
@@ -232,8 +232,8 @@ fn entries_read_across_truncation_are_not_sent() {
     assert!(!sent.iter().any(|(to, message)| *to == 3 && has_entries(message)), "{sent:?}");
 }
 
-/// The log has a bad sector, and no new snapshot can replace the entries while another peer is receiving one. Retrying
-/// immediately would spin, building a snapshot each time.
+/// The log has a bad sector, and no new snapshot can replace the entries while another peer is receiving one.
+/// Retrying immediately would spin, building a snapshot each time.
 #[test]
 fn failed_log_read_is_retried_with_backoff() {
     let tuning = Tuning { tail_bytes_max: 0, ..Tuning::default() };
@@ -258,7 +258,8 @@ fn failed_log_read_is_retried_with_backoff() {
     }
 }
 
-/// Retrying each forwarded read separately would flood the leader when the link recovers, and delay its heartbeats.
+/// Retrying each forwarded read separately would flood the leader when the link recovers, and delay its
+/// heartbeats.
 #[test]
 fn forwarded_read_retries_are_coalesced() {
     let mut cluster = led_by_node_1(3, Config::default());
@@ -277,8 +278,8 @@ fn forwarded_read_retries_are_coalesced() {
     }
 }
 
-/// Pending snapshot, purge and bootstrap requests must get a reply from the engine itself, because a custom driver has
-/// no other way to complete them.
+/// Pending snapshot, purge and bootstrap requests must get a reply from the engine itself, because a custom
+/// driver has no other way to complete them.
 #[test]
 fn storage_failure_fails_pending_requests() {
     let mut cluster = led_by_node_1(3, Config::default());

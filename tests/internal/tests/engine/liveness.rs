@@ -1,4 +1,5 @@
-//! A leader that loses its quorum or its disk neither serves nor blocks an election. Also covers steady-state traffic.
+//! A leader that loses its quorum or its disk neither serves nor blocks an election. Also covers steady-state
+//! traffic.
 
 use std::time::Duration;
 
@@ -34,8 +35,8 @@ fn has_other_leader(cluster: &Cluster) -> bool {
 
 // ---- quorum ----
 
-/// Thesis 6.2: in whichever direction its links fail, the leader steps down within an election timeout, and the others
-/// elect a new one soon after.
+/// Thesis 6.2: in whichever direction its links fail, the leader steps down within an election timeout, and
+/// the others elect a new one soon after.
 #[test]
 fn leader_without_quorum_steps_down_within_election_timeout() {
     for voters in [3, 5] {
@@ -61,8 +62,8 @@ fn leader_without_quorum_steps_down_within_election_timeout() {
     }
 }
 
-/// Node 2 is the only node that reaches the others. Heartbeats from a leader without a quorum must not keep it from
-/// being elected.
+/// Node 2 is the only node that reaches the others. Heartbeats from a leader without a quorum must not keep
+/// it from being elected.
 #[test]
 fn bridge_node_is_elected() {
     for pre_vote in [true, false] {
@@ -84,8 +85,8 @@ fn bridge_node_is_elected() {
     }
 }
 
-/// Node 2 reaches nodes 1 and 3, which cannot reach each other. The leader is stable: a node that cannot reach it loses
-/// its campaigns, and with pre-vote does not raise its term.
+/// Node 2 reaches nodes 1 and 3, which cannot reach each other. The leader is stable: a node that cannot
+/// reach it loses its campaigns, and with pre-vote does not raise its term.
 #[test]
 fn partial_partition_keeps_leader_and_commits() {
     for leader in [1, 2] {
@@ -120,9 +121,9 @@ fn leader_grants_vote(cluster: &mut Cluster, kind: VoteKind) -> bool {
     matches!(responses[0].body(), Some(Body::VoteResponse { granted: true, .. }))
 }
 
-/// Thesis 4.2.3: a leader with an active quorum rejects votes in every configuration, or a removed node that is unaware
-/// of its removal would depose one leader after another. A leader without a quorum must grant them, even with
-/// check-quorum off.
+/// Thesis 4.2.3: a leader with an active quorum rejects votes in every configuration, or a removed node that
+/// is unaware of its removal would depose one leader after another. A leader without a quorum must grant
+/// them, even with check-quorum off.
 #[test]
 fn leader_rejects_votes_only_while_quorum_is_active() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -166,7 +167,8 @@ fn stale_responses_do_not_satisfy_check_quorum() {
     }
 }
 
-/// Both candidates know immediately that the vote is split, because the third node did not respond to their pre-votes.
+/// Both candidates know immediately that the vote is split, because the third node did not respond to their
+/// pre-votes.
 #[test]
 fn split_vote_is_retried_before_election_timeout() {
     let (mut longest, mut sum, mut rounds) = (0, 0, 0);
@@ -196,8 +198,8 @@ fn split_vote_is_retried_before_election_timeout() {
 
 // ---- disk failures ----
 
-/// A leader whose disk stalls transfers leadership at its next tick, even with heartbeats paused. Until the disk
-/// recovers, the node neither campaigns nor accepts a transfer.
+/// A leader whose disk stalls transfers leadership at its next tick, even with heartbeats paused. Until the
+/// disk recovers, the node neither campaigns nor accepts a transfer.
 #[test]
 fn leader_with_stalled_disk_transfers_and_recovers() {
     for paused in [false, true] {
@@ -292,8 +294,8 @@ fn lost_last_append_is_detected_under_load() {
 
 // ---- unreachable peers ----
 
-/// An unreachable peer still gets heartbeats, so on its return it hears from the leader before it campaigns, and counts
-/// towards the quorum.
+/// An unreachable peer still gets heartbeats, so on its return it hears from the leader before it campaigns,
+/// and counts towards the quorum.
 #[test]
 fn unreachable_peer_rejoins_without_election() {
     for pre_vote in [true, false] {
@@ -318,8 +320,8 @@ fn unreachable_peer_rejoins_without_election() {
     }
 }
 
-/// The link passes only small messages. The leader probes with an empty append on each heartbeat, and resumes sending
-/// entries once the peer responds.
+/// The link passes only small messages. The leader probes with an empty append on each heartbeat, and resumes
+/// sending entries once the peer responds.
 #[test]
 fn peer_that_ignores_appends_gets_only_empty_probes() {
     let mut cluster = led_by_node_1(3, Config::default());

@@ -45,8 +45,8 @@ fn leader_stamps_entries_with_its_clock() {
     assert_eq!(cluster.node(2).disk.entries(), cluster.node(1).disk.entries());
 }
 
-/// If log time paused until the new leader's clock caught up, no lease would expire meanwhile: for a year, if the old
-/// clock was a year ahead.
+/// If log time paused until the new leader's clock caught up, no lease would expire meanwhile: for a year, if
+/// the old clock was a year ahead.
 #[test]
 fn leader_with_lagging_clock_continues_from_last_entry() {
     let mut cluster = with_clock_lag(Config::default(), [0, 60_000, 60_000]);
@@ -214,7 +214,8 @@ fn downtime_counts_after_a_full_restart() {
     assert_eq!(write(&mut cluster, 2), before + HOUR_MS + TIMEOUT_MS);
 }
 
-/// All nodes restart after 100 s, one of them with a wrong clock. Node 3 returns only after node 1 or 2 has granted a lease.
+/// All nodes restart after 100 s, one of them with a wrong clock. Node 3 returns only after node 1 or 2 has
+/// granted a lease.
 #[test]
 fn one_wrong_clock_after_a_full_restart_cuts_no_lease() {
     const DOWN_MS: i64 = 100_000;
@@ -310,7 +311,8 @@ fn reporting(voters: u64) -> Cluster {
     cluster
 }
 
-/// Crashes node 1, and lets `id` win the election. Its first entry stays in flight. Takes one election timeout.
+/// Crashes node 1, and lets `id` win the election. Its first entry stays in flight. Takes one election
+/// timeout.
 fn fail_over_to(cluster: &mut Cluster, id: u64) {
     cluster.crash(1);
     cluster.skip(ELECTION_TIMEOUT_MS);

@@ -1,6 +1,8 @@
-//! Tests of the sans-I/O engine: the rules of the Raft paper and thesis, this library's extensions, and random faults.
+//! Tests of the sans-I/O engine: the rules of the Raft paper and thesis, this library's extensions, and
+//! random faults.
 //!
-//! A rule that a script in `tests/internal/scenarios` shows, such as figures 7 and 8, has no second test in a `paper_` module.
+//! A rule that a script in `tests/internal/scenarios` shows, such as figures 7 and 8, has no second test in a
+//! `paper_` module.
 
 mod commit_stall;
 mod dampers;

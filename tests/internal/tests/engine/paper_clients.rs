@@ -43,8 +43,8 @@ fn concurrent_requests_are_batched() {
     assert!(requests.into_iter().all(|request| cluster.outcome(request) == Outcome::Applied));
 }
 
-/// Figure 8, as a client sees it: a later leader may commit an entry that one node has truncated, so truncation does
-/// not imply failure.
+/// Figure 8, as a client sees it: a later leader may commit an entry that one node has truncated, so
+/// truncation does not imply failure.
 #[test]
 fn locally_truncated_write_may_still_commit() {
     let mut cluster = Cluster::of(5);
@@ -80,8 +80,8 @@ fn locally_truncated_write_may_still_commit() {
 
 // ---- reads ----
 
-/// Thesis 6.4: only a heartbeat round that starts after the read confirms it. Leadership may have been lost since an
-/// earlier round.
+/// Thesis 6.4: only a heartbeat round that starts after the read confirms it. Leadership may have been lost
+/// since an earlier round.
 #[test]
 fn thesis_6_4_earlier_heartbeat_round_does_not_confirm_read() {
     let mut cluster = Cluster::of(3);

@@ -33,7 +33,8 @@ fn section_5_1_stale_leader_or_candidate_steps_down() {
     }
 }
 
-/// 5.2: a candidate wins with the votes of a majority of the whole cluster, its own among them, and not with fewer.
+/// 5.2: a candidate wins with the votes of a majority of the whole cluster, its own among them, and not with
+/// fewer.
 #[test]
 fn section_5_2_majority_wins_election() {
     for voters in 1..=7_u64 {
@@ -117,7 +118,8 @@ fn section_5_2_election_timeouts_are_randomized() {
         cluster.step(id, Input::Timeout);
         cluster.lose_all();
     }
-    // A node's first timeout may appear short, because the clock advanced for another node while it was running.
+    // A node's first timeout may appear short, because the clock advanced for another node while it was
+    // running.
     let longest = *timeouts.last().expect("timeouts were drawn");
     assert!(longest <= Duration::from_millis(config.election_timeout_ms_max()));
     assert!(timeouts.len() > 80, "{} different timeouts in 100 draws", timeouts.len());
@@ -179,8 +181,8 @@ fn duplicate_or_stale_vote_is_not_counted() {
     assert_eq!(cluster.role(1), RoleName::PreCandidate, "votes from an earlier campaign do not count");
 }
 
-/// 5.2: a candidate that steps down within a term keeps its vote. Otherwise it could grant a delayed request a second
-/// one.
+/// 5.2: a candidate that steps down within a term keeps its vote. Otherwise it could grant a delayed request
+/// a second one.
 #[test]
 fn vote_survives_step_down_within_term() {
     let mut cluster = Cluster::of(5);
@@ -243,7 +245,8 @@ fn thesis_4_2_3_stickiness_expires_after_election_timeout() {
     assert_eq!(responses.iter().map(granted).collect::<Vec<_>>(), [Some(true)]);
 }
 
-/// 4.2.3: stickiness does not apply to the leader itself, which may have stepped down without the voter's knowledge.
+/// 4.2.3: stickiness does not apply to the leader itself, which may have stepped down without the voter's
+/// knowledge.
 #[test]
 fn stickiness_does_not_block_known_leader() {
     let mut cluster = Cluster::of(3);
@@ -259,8 +262,8 @@ fn stickiness_does_not_block_known_leader() {
 
 // ---- 9.6: pre-vote ----
 
-/// Thesis 9.6: a pre-vote requires an up-to-date log, as a vote does, and a voter that has not heard from a leader
-/// recently.
+/// Thesis 9.6: a pre-vote requires an up-to-date log, as a vote does, and a voter that has not heard from a
+/// leader recently.
 #[test]
 fn thesis_9_6_pre_vote_follows_voting_rules() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 2]), (2, &[1, 1, 1]), (3, &[1, 1, 2])]);
@@ -308,8 +311,8 @@ fn thesis_9_6_every_election_starts_with_pre_vote() {
     }
 }
 
-/// 9.6: the survivor with the lower term and the better log learns the higher term from the response to its pre-vote.
-/// Otherwise neither survivor could win.
+/// 9.6: the survivor with the lower term and the better log learns the higher term from the response to its
+/// pre-vote. Otherwise neither survivor could win.
 #[test]
 fn pre_candidate_learns_higher_term_from_rejection() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1]), (2, &[1]), (3, &[1, 1])]);
@@ -371,7 +374,8 @@ fn fresh_node_campaigns_only_after_bootstrap() {
     assert_eq!(cluster.committed(1), 2);
 }
 
-/// Thesis 3.10: a candidate retries after a lost pre-vote or vote, so message loss never stops elections permanently.
+/// Thesis 3.10: a candidate retries after a lost pre-vote or vote, so message loss never stops elections
+/// permanently.
 #[test]
 fn elections_continue_under_message_loss() {
     let mut cluster = Cluster::of(3);
@@ -385,8 +389,8 @@ fn elections_continue_under_message_loss() {
     cluster.elect_any();
 }
 
-/// 4.2.3 and 6.4.1: with leases, a follower has promised not to vote for another node. `ForgetLeader` must fail rather
-/// than suggest that the follower may vote.
+/// 4.2.3 and 6.4.1: with leases, a follower has promised not to vote for another node. `ForgetLeader` must
+/// fail rather than suggest that the follower may vote.
 #[test]
 fn section_6_4_1_forget_leader_is_rejected_with_leases() {
     let config = Config { lease_clock_drift_ppm_max: Some(1000), ..Config::default() };

@@ -1,5 +1,5 @@
-//! Leases (thesis 6.4.1). With each heartbeat response, a voter promises not to elect another node for an election
-//! timeout. The leader holds a lease while it has the promises of a quorum.
+//! Leases (thesis 6.4.1). With each heartbeat response, a voter promises not to elect another node for an
+//! election timeout. The leader holds a lease while it has the promises of a quorum.
 
 use std::assert_matches;
 use std::collections::BTreeSet;
@@ -113,8 +113,8 @@ fn engine_rejects_config_that_shortens_promise() {
     assert!(caught.message.contains("not made with ValidConfig::change"), "{caught:?}");
 }
 
-/// The leader may be re-elected, because it serves no reads while it campaigns. A transfer target may be elected,
-/// because the leader has given up its lease.
+/// The leader may be re-elected, because it serves no reads while it campaigns. A transfer target may be
+/// elected, because the leader has given up its lease.
 #[test]
 fn promise_allows_reelection_and_transfer() {
     let mut cluster = led_by_node_1(3);
@@ -122,8 +122,8 @@ fn promise_allows_reelection_and_transfer() {
     assert!(would_vote(&mut cluster, 3, 2, VoteKind::Transfer));
 }
 
-/// A late response can move the voter to a higher term with no known leader. If that cleared the promise, the voter
-/// would grant the next request while the old leader still relies on its lease.
+/// A late response can move the voter to a higher term with no known leader. If that cleared the promise, the
+/// voter would grant the next request while the old leader still relies on its lease.
 #[test]
 fn promise_outlives_its_term() {
     let mut cluster = led_by_node_1(3);
@@ -167,7 +167,8 @@ fn restart_with(cluster: &mut Cluster, id: u64, config: &Config) {
     cluster.restart_with(id, &config.clone().validate().unwrap());
 }
 
-/// The configurations under which a node would promise less than under [`config`], with the length of their promises.
+/// The configurations under which a node would promise less than under [`config`], with the length of their
+/// promises.
 fn lesser_configs() -> [(Config, u64); 2] {
     [(Config { election_timeout_ms: 60, ..config() }, 60), (Config::default(), 0)]
 }
@@ -224,8 +225,8 @@ fn heartbeat_does_not_change_startup_promise() {
     assert!(would_vote(&mut cluster, 3, 1, VoteKind::Normal));
 }
 
-/// A new voter may respond to a heartbeat and crash before its first term is durable. It then restarts as a fresh node,
-/// without a startup promise. That is safe only because a node without a log never votes.
+/// A new voter may respond to a heartbeat and crash before its first term is durable. It then restarts as a
+/// fresh node, without a startup promise. That is safe only because a node without a log never votes.
 #[test]
 fn voter_without_log_does_not_vote() {
     let mut cluster = led_by_node_1(3);
@@ -272,8 +273,8 @@ fn next_round(cluster: &mut Cluster) -> u64 {
 
 /// sofastack/sofa-jraft#34.
 ///
-/// The voter makes its promise before the response arrives. A lease measured from the arrival would outlast the
-/// promise.
+/// The voter makes its promise before the response arrives. A lease measured from the arrival would outlast
+/// the promise.
 #[test]
 fn lease_starts_when_heartbeat_is_sent() {
     let mut cluster = led_by_node_1(3);
@@ -310,8 +311,8 @@ fn response_to_unknown_round_grants_no_lease() {
     assert!(!serves(&mut cluster, 1));
 }
 
-/// A duration from the network must not overflow, or extend the lease beyond the period for which this node monitors
-/// its clock.
+/// A duration from the network must not overflow, or extend the lease beyond the period for which this node
+/// monitors its clock.
 #[test]
 fn promise_is_capped_at_leader_duration() {
     let mut cluster = led_by_node_1(3);
@@ -389,8 +390,8 @@ fn leader_counts_itself_only_as_voter() {
     assert_eq!(lease(&cluster, 1), None, "node 2 alone is not a quorum of 2 and 3");
 }
 
-/// Reads can start rounds as fast as the network allows, so the leader keeps the send times of only a bounded number of
-/// rounds.
+/// Reads can start rounds as fast as the network allows, so the leader keeps the send times of only a bounded
+/// number of rounds.
 #[test]
 fn round_history_is_bounded() {
     let mut cluster = led_by_node_1(3);
@@ -413,8 +414,8 @@ fn round_history_is_bounded() {
 
 /// tikv/tikv#964, sofastack/sofa-jraft#25.
 ///
-/// While the leader's machine is suspended, the others may elect a new leader. On resumption, its clock shows no
-/// elapsed time.
+/// While the leader's machine is suspended, the others may elect a new leader. On resumption, its clock shows
+/// no elapsed time.
 #[test]
 fn clock_jump_invalidates_earlier_rounds() {
     let mut cluster = led_by_node_1(3);
@@ -441,8 +442,8 @@ fn clock_jump_invalidates_earlier_rounds() {
 
 /// tikv/tikv#1593, #1595 and #4680, databendlabs/openraft#1747.
 ///
-/// Voters elect a transfer target despite their promises, so sending `TimeoutNow` revokes the lease. It stays revoked
-/// after the transfer times out, because the message may still be in flight.
+/// Voters elect a transfer target despite their promises, so sending `TimeoutNow` revokes the lease. It stays
+/// revoked after the transfer times out, because the message may still be in flight.
 #[test]
 fn lease_stays_revoked_after_timeout_now() {
     let mut cluster = led_by_node_1(3);
@@ -489,8 +490,8 @@ fn lease_ends_with_the_term() {
 
 // ---- reads ----
 
-/// A follower retries a read until it gets a response. A leader without a quorum must not queue every retry: with
-/// check-quorum off, the queue would grow without bound.
+/// A follower retries a read until it gets a response. A leader without a quorum must not queue every retry:
+/// with check-quorum off, the queue would grow without bound.
 #[test]
 fn leader_without_quorum_does_not_queue_read_retries() {
     let config = Config {
@@ -523,7 +524,8 @@ fn leader_without_quorum_does_not_queue_read_retries() {
     assert_eq!(response_count, 1);
 }
 
-/// A restarted node re-applies up to its commit hint before it serves a read, because clients may have seen that state.
+/// A restarted node re-applies up to its commit hint before it serves a read, because clients may have seen
+/// that state.
 #[test]
 fn read_index_is_never_below_saved_commit_index() {
     for by_lease in [false, true] {

@@ -126,8 +126,8 @@ fn inherited_change_counts_as_pending() {
 /// Section 6: while the configuration is joint, an entry needs a majority of the old *and* of the new voters.
 #[test]
 fn section_6_joint_commit_needs_both_majorities() {
-    // The old voters are 1, 2, 3 and the new ones 3, 4, 5. Each case lists the reachable followers and whether they
-    // complete a quorum.
+    // The old voters are 1, 2, 3 and the new ones 3, 4, 5. Each case lists the reachable followers and
+    // whether they complete a quorum.
     let cases: &[(&[u64], bool)] = &[
         (&[2], false),
         (&[4, 5], false),
@@ -148,8 +148,8 @@ fn section_6_joint_commit_needs_both_majorities() {
     }
 }
 
-/// Section 6: an election in a joint configuration needs a majority of each set. A majority of the union would allow
-/// two leaders.
+/// Section 6: an election in a joint configuration needs a majority of each set. A majority of the union
+/// would allow two leaders.
 #[test]
 fn section_6_joint_election_needs_both_majorities() {
     let cases: &[(&[u64], bool)] =
@@ -165,15 +165,15 @@ fn section_6_joint_election_needs_both_majorities() {
         cluster.skip(ELECTION_TIMEOUT_MS);
         cluster.step(2, Input::ForceCampaign);
         cluster.settle_but(|msg| msg.to != 2 && !granting.contains(&msg.to));
-        // Check the counter, not the role: once elected, node 2 completes the change, which demotes it, and transfers
-        // leadership.
+        // Check the counter, not the role: once elected, node 2 completes the change, which demotes it, and
+        // transfers leadership.
         let is_elected = cluster.metrics(2).counters.elections_won == 1;
         assert_eq!(is_elected, *is_enough, "votes of 2 and {granting:?}");
     }
 }
 
-/// Thesis 4.2.2: a server may be needed until its removal is committed. Here only node 1 has the removal entry, so node
-/// 2 cannot win its vote, although node 2 is the only voter of the new configuration.
+/// Thesis 4.2.2: a server may be needed until its removal is committed. Here only node 1 has the removal
+/// entry, so node 2 cannot win its vote, although node 2 is the only voter of the new configuration.
 #[test]
 fn thesis_4_2_2_server_is_electable_until_removal_commits() {
     let mut cluster = Cluster::of(2);
@@ -192,7 +192,8 @@ fn thesis_4_2_2_server_is_electable_until_removal_commits() {
 
 // ---- 4.2.1: learners ----
 
-/// Section 6, thesis 4.2.1: a new server receives the log before it becomes a voter. Until then it is in no quorum.
+/// Section 6, thesis 4.2.1: a new server receives the log before it becomes a voter. Until then it is in no
+/// quorum.
 #[test]
 fn thesis_4_2_1_learner_replicates_but_is_not_in_quorum() {
     let mut cluster = with_learners(3, [4, 5]);
@@ -226,8 +227,8 @@ fn progress_survives_membership_change() {
     assert_eq!(cluster.commands(4).last(), Some(&99), "the remaining learner still receives entries");
 }
 
-/// Thesis 4.2.2: a server decides on a vote request by term and log alone, because it may be needed before it learns of
-/// its promotion.
+/// Thesis 4.2.2: a server decides on a vote request by term and log alone, because it may be needed before it
+/// learns of its promotion.
 #[test]
 fn promoted_learner_votes_before_learning_of_promotion() {
     let mut cluster = with_learners(2, [3]);
@@ -331,14 +332,15 @@ fn inactive_learner_is_not_promoted() {
     }
 }
 
-/// Thesis 4.2.1: a change is rejected if the reachable voters of the new membership would not be a quorum, and the
-/// error lists the unreachable ones. It is accepted if there is no quorum now either, or dead nodes could never be
-/// removed.
+/// Thesis 4.2.1: a change is rejected if the reachable voters of the new membership would not be a quorum,
+/// and the error lists the unreachable ones. It is accepted if there is no quorum now either, or dead nodes
+/// could never be removed.
 #[test]
 fn change_that_loses_quorum_is_rejected() {
     let silence = 2 * Config::default().election_timeout_ms_max();
     let to = |voters: &[u64]| MembershipChange::SetVoters(ids(voters.iter().copied()));
-    // Voters 4 and 5 are unreachable. Each case is the duration, the new voters, and the nodes that the error lists.
+    // Voters 4 and 5 are unreachable. Each case is the duration, the new voters, and the nodes that the error
+    // lists.
     for (ms, voters, silent) in [
         (silence, vec![1, 2, 4], None),
         (silence, vec![1, 4, 5], Some(vec![4, 5])),

@@ -1,5 +1,5 @@
-//! Removed nodes: how they learn of their removal, which notifications they trust, and how a removed leader transfers
-//! leadership.
+//! Removed nodes: how they learn of their removal, which notifications they trust, and how a removed leader
+//! transfers leadership.
 
 use std::assert_matches;
 use std::collections::BTreeSet;
@@ -48,15 +48,15 @@ fn node_reports_membership_status() {
     cluster.change(1, MembershipChange::Remove(ids([4])));
     cluster.settle();
     assert_eq!(standing(&cluster, 4), Standing::Removed);
-    // The status is not persisted. After a restart, the node knows that it was a member only if its log still shows
-    // that.
+    // The status is not persisted. After a restart, the node knows that it was a member only if its log still
+    // shows that.
     cluster.crash(4);
     cluster.restart(4);
     assert_matches!(standing(&cluster, 4), Standing::Removed | Standing::Outsider);
 }
 
-/// A node that missed its removal requests votes, receives `Removed`, and stops campaigning, with or without pre-vote.
-/// This repeats once after each restart.
+/// A node that missed its removal requests votes, receives `Removed`, and stops campaigning, with or without
+/// pre-vote. This repeats once after each restart.
 #[test]
 fn partitioned_node_learns_of_removal_and_stops_campaigning() {
     for (pre_vote, check_quorum) in [(true, true), (false, true), (true, false), (false, false)] {
@@ -81,7 +81,8 @@ fn partitioned_node_learns_of_removal_and_stops_campaigning() {
     }
 }
 
-/// `Removed` applies only to the campaign that it responds to. Followers, leaders and later campaigns ignore it.
+/// `Removed` applies only to the campaign that it responds to. Followers, leaders and later campaigns ignore
+/// it.
 #[test]
 fn removal_notice_applies_only_to_current_campaign() {
     let mut cluster = Cluster::of(3);
@@ -106,8 +107,8 @@ fn removal_notice_applies_only_to_current_campaign() {
     assert_eq!((cluster.role(3), standing(&cluster, 3)), (RoleName::PreCandidate, Standing::Voter));
     cluster.receive(3, 2, removed(now));
     assert_eq!((cluster.role(3), standing(&cluster, 3)), (RoleName::Follower, Standing::Removed));
-    // The notification was false. Node 3 still votes, so node 2 is elected, and its messages restore the status of node
-    // 3.
+    // The notification was false. Node 3 still votes, so node 2 is elected, and its messages restore the
+    // status of node 3.
     cluster.lose_all();
     cluster.run(5 * ELECTION_TIMEOUT_MS);
     assert!(cluster.is_leader(2) && standing(&cluster, 3) == Standing::Voter, "{}", cluster.describe());
@@ -127,9 +128,9 @@ fn removed_node_obeys_forced_campaign() {
     assert_eq!((cluster.role(3), standing(&cluster, 3)), (RoleName::Follower, Standing::Removed));
 }
 
-/// A lagging member has not seen the candidate's re-addition and reports it as removed, yet its vote is needed. The
-/// candidate ignores the report, because it knows a later membership. The member grants the vote, because that depends
-/// only on log and term. Without either rule, no leader could be elected here.
+/// A lagging member has not seen the candidate's re-addition and reports it as removed, yet its vote is
+/// needed. The candidate ignores the report, because it knows a later membership. The member grants the vote,
+/// because that depends only on log and term. Without either rule, no leader could be elected here.
 #[test]
 fn lagging_member_cannot_block_only_electable_node() {
     let mut cluster = Cluster::of(4);
@@ -194,8 +195,8 @@ fn members_get_no_removal_notice() {
     }
 }
 
-/// A leader that removes or demotes itself transfers leadership instead of leaving it to an election timeout. Writes
-/// pause for one round trip, plus a heartbeat interval for each lost `TimeoutNow`.
+/// A leader that removes or demotes itself transfers leadership instead of leaving it to an election timeout.
+/// Writes pause for one round trip, plus a heartbeat interval for each lost `TimeoutNow`.
 #[test]
 fn departing_leader_is_replaced_within_a_heartbeat() {
     for voters in [2, 3, 4, 5, 7] {

@@ -95,7 +95,8 @@ fn section_5_5_duplicate_messages_have_no_effect() {
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [1, 2, 3].map(|_| (0..20).collect::<Vec<_>>()));
 }
 
-/// 5.3: the consistency check. A follower rejects an append unless its log has the previous entry's index and term.
+/// 5.3: the consistency check. A follower rejects an append unless its log has the previous entry's index and
+/// term.
 #[test]
 fn section_5_3_follower_rejects_append_with_mismatched_prev() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1]), (2, &[1]), (3, &[1, 1, 1, 1])]);
@@ -149,8 +150,8 @@ fn delayed_append_does_not_truncate() {
     assert_eq!(cluster.metrics(2).counters.truncations, 0);
 }
 
-/// 5.3: a response covers only the prefix that *this* append has matched. Later entries may be from another leader, and
-/// acknowledging them would commit entries that the follower lacks.
+/// 5.3: a response covers only the prefix that *this* append has matched. Later entries may be from another
+/// leader, and acknowledging them would commit entries that the follower lacks.
 #[test]
 fn acknowledgement_covers_only_matched_prefix() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1, 1, 1, 1]), (2, &[1, 1, 1, 1, 1, 1]), (3, &[1])]);
@@ -207,8 +208,8 @@ fn commit_index_never_decreases() {
 
 // ---- backtracking ----
 
-/// 5.3: the conflict hint reduces backtracking to one round trip per term. Each log here has runs of a hundred entries
-/// from terms that the other lacks.
+/// 5.3: the conflict hint reduces backtracking to one round trip per term. Each log here has runs of a
+/// hundred entries from terms that the other lacks.
 #[test]
 fn section_5_3_backtracking_costs_one_round_trip_per_term() {
     let mut ours: Vec<Term> = vec![1];
@@ -234,8 +235,8 @@ fn section_5_3_backtracking_costs_one_round_trip_per_term() {
     assert!(conflicts.get() <= 12, "{} conflicts for ten terms", conflicts.get());
 }
 
-/// 5.3: the leader skips entries too. It has a hundred terms of one entry each, and the follower a hundred entries of
-/// one earlier term, so the first rejection rules out all of them.
+/// 5.3: the leader skips entries too. It has a hundred terms of one entry each, and the follower a hundred
+/// entries of one earlier term, so the first rejection rules out all of them.
 #[test]
 fn section_5_3_leader_skips_terms_later_than_hint() {
     let ours: Vec<Term> = std::iter::once(1).chain(3..103).collect();
@@ -289,7 +290,8 @@ fn figure_2_new_leader_resets_progress() {
     assert_eq!(cluster.committed(2), last + 1);
 }
 
-/// 5.3: a heartbeat that overtakes an append makes no claim about those entries, so it is not mistaken for data loss.
+/// 5.3: a heartbeat that overtakes an append makes no claim about those entries, so it is not mistaken for
+/// data loss.
 #[test]
 fn heartbeat_overtaking_append_is_not_a_conflict() {
     let mut cluster = Cluster::of(3);
@@ -317,8 +319,8 @@ fn acknowledgement_beyond_log_is_ignored() {
     cluster.settle();
 }
 
-/// A malformed append is dropped without a panic: one whose entries do not follow `prev`, or are from a later term than
-/// the message.
+/// A malformed append is dropped without a panic: one whose entries do not follow `prev`, or are from a later
+/// term than the message.
 #[test]
 fn malformed_append_is_dropped() {
     let mut cluster = Cluster::of(3);

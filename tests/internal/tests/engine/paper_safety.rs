@@ -1,4 +1,5 @@
-//! Safety: Raft paper 5.4 and 5.6; thesis 3.8 (what must be durable) and 10.2.1 (the leader's disk in parallel).
+//! Safety: Raft paper 5.4 and 5.6; thesis 3.8 (what must be durable) and 10.2.1 (the leader's disk in
+//! parallel).
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ fn is_grant(msg: &Letter) -> bool {
     matches!(msg.body(), Some(Body::VoteResponse { granted: true, .. }))
 }
 
-/// 5.4.1: the log with the later last term is more up to date. Length matters only if the last terms are equal.
+/// 5.4.1: the log with the later last term is more up to date. Length matters only if the last terms are
+/// equal.
 #[test]
 fn section_5_4_1_logs_are_compared_by_last_term_then_length() {
     let cases: &[(&[Term], &[Term], bool)] = &[
@@ -36,8 +38,8 @@ fn section_5_4_1_logs_are_compared_by_last_term_then_length() {
     }
 }
 
-/// 5.4.1: a candidate wins exactly if it has the committed entry. Checks every pair of followers that could hold the
-/// entry, with every candidate.
+/// 5.4.1: a candidate wins exactly if it has the committed entry. Checks every pair of followers that could
+/// hold the entry, with every candidate.
 #[test]
 fn section_5_4_1_only_server_with_all_committed_entries_is_elected() {
     for (first, second) in (2..=5_u64).flat_map(|a| (a + 1..=5).map(move |b| (a, b))) {
@@ -57,8 +59,8 @@ fn section_5_4_1_only_server_with_all_committed_entries_is_elected() {
     }
 }
 
-/// 5.4.3: only a leader's conflicting append removes an uncommitted entry. Voting, stepping down and campaigning must
-/// keep it, because it may be committed without this node's knowledge.
+/// 5.4.3: only a leader's conflicting append removes an uncommitted entry. Voting, stepping down and
+/// campaigning must keep it, because it may be committed without this node's knowledge.
 #[test]
 fn uncommitted_suffix_survives_role_changes() {
     let mut cluster = Cluster::of(3);
@@ -132,7 +134,8 @@ fn acknowledgement_waits_for_its_own_write() {
     assert_eq!(requests.map(|request| cluster.outcome(request)), [Outcome::Applied; 2]);
 }
 
-/// 3.8: an earlier write's completion does not count the candidate's own vote, even if that vote alone is a quorum.
+/// 3.8: an earlier write's completion does not count the candidate's own vote, even if that vote alone is a
+/// quorum.
 #[test]
 fn self_vote_waits_for_its_own_write() {
     let mut cluster = Cluster::empty(Config::default());
@@ -151,8 +154,8 @@ fn self_vote_waits_for_its_own_write() {
     assert!(cluster.is_leader(1));
 }
 
-/// 3.8: an acknowledgement also waits for the term to be durable. Otherwise the node could restart in the old term and
-/// vote in it again.
+/// 3.8: an acknowledgement also waits for the term to be durable. Otherwise the node could restart in the old
+/// term and vote in it again.
 #[test]
 fn acknowledgement_waits_for_durable_term() {
     let mut cluster = Cluster::of(3);
@@ -176,8 +179,8 @@ fn rejection_does_not_wait_for_disk() {
     assert!(cluster.has_writes(2));
 }
 
-/// Heartbeats reset the election timer and get a response without a disk write, so neither side mistakes a slow disk
-/// for a dead node.
+/// Heartbeats reset the election timer and get a response without a disk write, so neither side mistakes a
+/// slow disk for a dead node.
 #[test]
 fn slow_disk_neither_delays_heartbeats_nor_starts_elections() {
     let mut cluster = Cluster::of(3);
@@ -192,8 +195,8 @@ fn slow_disk_neither_delays_heartbeats_nor_starts_elections() {
     assert!(cluster.metrics(1).peers[&2].active);
 }
 
-/// 3.8: the saved commit index is a hint. It is clamped to the log if the log's suffix was not durable, and losing it
-/// is harmless.
+/// 3.8: the saved commit index is a hint. It is clamped to the log if the log's suffix was not durable, and
+/// losing it is harmless.
 #[test]
 fn commit_hint_is_clamped_to_log() {
     for hint in [0, 1, 2, 3, 40] {
@@ -224,8 +227,8 @@ fn committed_entry_survives_loss_of_leader_copy() {
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [[7]; 3]);
 }
 
-/// A storage failure ends leadership, because the leader must never reuse an index that followers may have seen.
-/// Messages that were waiting for the write are never sent.
+/// A storage failure ends leadership, because the leader must never reuse an index that followers may have
+/// seen. Messages that were waiting for the write are never sent.
 #[test]
 fn storage_failure_ends_leadership_and_silences_node() {
     let mut cluster = Cluster::of(3);

@@ -62,7 +62,8 @@ fn offer_part(
     }
 }
 
-/// Section 7: each server independently snapshots its applied state and purges the log that the snapshot covers.
+/// Section 7: each server independently snapshots its applied state and purges the log that the snapshot
+/// covers.
 #[test]
 fn section_7_each_server_snapshots_and_purges_independently() {
     let mut cluster = with_commands(20, &[]);
@@ -96,8 +97,8 @@ fn section_7_log_growth_triggers_snapshot() {
     }
 }
 
-/// Section 7: a snapshot records the index and term of its last entry, for the consistency check of the next append,
-/// and the membership as of that entry.
+/// Section 7: a snapshot records the index and term of its last entry, for the consistency check of the next
+/// append, and the membership as of that entry.
 #[test]
 fn section_7_snapshot_records_last_entry_and_membership() {
     let mut cluster = with_commands(5, &[]);
@@ -114,7 +115,8 @@ fn section_7_snapshot_records_last_entry_and_membership() {
     assert!(built.membership.log_id <= built.last);
 }
 
-/// Section 7: with everything purged, the consistency check of the next append is against the snapshot's last entry.
+/// Section 7: with everything purged, the consistency check of the next append is against the snapshot's last
+/// entry.
 #[test]
 fn section_7_append_is_checked_against_snapshot() {
     let mut cluster = with_commands(10, &[]);
@@ -187,8 +189,8 @@ fn empty_log_is_as_up_to_date_as_snapshot() {
     cluster.elect_until(2);
 }
 
-/// Section 7: purged entries are committed, so they match by definition. An append that starts among them is not a
-/// conflict: nothing is truncated, and its new entries are appended.
+/// Section 7: purged entries are committed, so they match by definition. An append that starts among them is
+/// not a conflict: nothing is truncated, and its new entries are appended.
 #[test]
 fn append_starting_in_purged_prefix_is_not_a_conflict() {
     let mut cluster = with_commands(10, &[]);
@@ -268,8 +270,8 @@ fn follower_catches_up_from_any_purge_point() {
     }
 }
 
-/// While a snapshot is in flight, appends to that follower pause and the leader retains the entries after the snapshot.
-/// Otherwise the follower would need one snapshot after another.
+/// While a snapshot is in flight, appends to that follower pause and the leader retains the entries after the
+/// snapshot. Otherwise the follower would need one snapshot after another.
 #[test]
 fn log_is_retained_while_snapshot_is_in_flight() {
     let config = Config {
@@ -309,8 +311,8 @@ fn log_is_retained_while_snapshot_is_in_flight() {
     assert!(cluster.metrics(1).purged.index > sent + 20, "purging resumes after the catch-up");
 }
 
-/// A log that is larger than the snapshot is retained only for active peers. A peer that has not responded for two
-/// election timeouts gets the snapshot when it returns.
+/// A log that is larger than the snapshot is retained only for active peers. A peer that has not responded
+/// for two election timeouts gets the snapshot when it returns.
 #[test]
 fn log_is_not_retained_for_inactive_follower() {
     let config = Config {
@@ -400,8 +402,8 @@ fn snapshot_below_commit_index_is_ignored() {
     assert_eq!((cluster.metrics(2).last, cluster.metrics(2).applied, cluster.terms(2)), before);
 }
 
-/// A restarted node has no partial data from an interrupted transfer, but can still report whether it has installed the
-/// snapshot.
+/// A restarted node has no partial data from an interrupted transfer, but can still report whether it has
+/// installed the snapshot.
 #[test]
 fn continuation_of_unknown_transfer_is_rejected() {
     let mut cluster = with_commands(3, &[]);
@@ -417,7 +419,8 @@ fn continuation_of_unknown_transfer_is_rejected() {
     assert!(!cluster.metrics(2).is_installing_snapshot);
 }
 
-/// Section 7: the snapshot's membership is authoritative, so a voter installs a snapshot in which it is a learner.
+/// Section 7: the snapshot's membership is authoritative, so a voter installs a snapshot in which it is a
+/// learner.
 #[test]
 fn snapshot_that_demotes_receiver_is_installed() {
     let mut cluster = Cluster::with_config(3, purging());
@@ -436,8 +439,8 @@ fn snapshot_that_demotes_receiver_is_installed() {
     assert!(!cluster.metrics(3).is_voter());
 }
 
-/// Section 7: installing and applying are serialized, so each entry is applied exactly once, even if applies were in
-/// flight.
+/// Section 7: installing and applying are serialized, so each entry is applied exactly once, even if applies
+/// were in flight.
 #[test]
 fn install_waits_for_pending_applies() {
     let mut cluster = with_commands(5, &[]);

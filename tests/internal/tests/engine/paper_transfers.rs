@@ -1,4 +1,5 @@
-//! Leadership transfers requested on any node, and their replies when messages are lost, delayed or duplicated.
+//! Leadership transfers requested on any node, and their replies when messages are lost, delayed or
+//! duplicated.
 
 use std::assert_matches;
 
@@ -36,7 +37,8 @@ fn reply_deadline_ms(config: &Config) -> u64 {
     2 * (config.tuning.transfer_timeout_ms + config.election_timeout_ms_max())
 }
 
-/// For every requester and target, the reply is correct and on time, whichever single message is lost or duplicated.
+/// For every requester and target, the reply is correct and on time, whichever single message is lost or
+/// duplicated.
 #[test]
 fn transfer_reply_is_correct_under_any_single_message_fault() {
     for requester in 1..=4 {
@@ -166,7 +168,8 @@ fn only_the_target_can_decline() {
     let write = cluster.write(1, 7);
     cluster.settle();
     assert_eq!(cluster.outcome(write), Outcome::Applied);
-    // The target cannot know that the transfer was aborted, so it obeys the delayed `TimeoutNow`. No write is lost.
+    // The target cannot know that the transfer was aborted, so it obeys the delayed `TimeoutNow`. No write is
+    // lost.
     timeout_now.into_iter().for_each(|msg| cluster.deliver(msg));
     cluster.settle();
     cluster.run(100);
@@ -195,8 +198,8 @@ fn stalled_target_declines_immediately() {
     assert_matches!(cluster.reply(request), Some(Reply::Transferred { leader: 2 }));
 }
 
-/// The driver holds writes until the new leader is known, so that clients get an accurate hint. A write that is stepped
-/// in anyway gets the transfer target as its hint.
+/// The driver holds writes until the new leader is known, so that clients get an accurate hint. A write that
+/// is stepped in anyway gets the transfer target as its hint.
 #[test]
 fn writes_are_held_until_new_leader_is_known() {
     let mut cluster = Cluster::with_config(3, Config { forward_writes: false, ..Config::default() });

@@ -215,7 +215,8 @@ fn leader_without_a_zone_gives_way_to_a_voter_that_gets_none_of_its_entries() {
     assert!(cluster.leader().is_some_and(|leader| 1 < cluster.committed(leader)), "{}", cluster.describe());
 }
 
-/// The learner is alone in its zone, and would accept entries. It gets none while no other voter has one of the new term.
+/// The learner is alone in its zone, and would accept entries. It gets none while no other voter has one of
+/// the new term.
 #[test]
 fn sick_learner_does_not_excuse_a_new_leader_whose_entries_are_lost() {
     let mut cluster = layout("aaab", 2);
@@ -325,8 +326,8 @@ fn leader_that_cannot_commit_gives_way_to_a_witness_that_it_does_not_reach() {
     assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]));
 }
 
-/// The leader's messages wait in a long queue, and none reaches node 2, which lacks an entry. Only the witness can catch it up, and
-/// campaigns later than the leader would.
+/// The leader's messages wait in a long queue, and none reaches node 2, which lacks an entry. Only the
+/// witness can catch it up, and campaigns later than the leader would.
 #[test]
 fn leader_with_congested_links_lets_the_witness_win() {
     let mut cluster = layout("abC", 0);
@@ -338,7 +339,8 @@ fn leader_with_congested_links_lets_the_witness_win() {
     assert_eq!(cluster.commands(2), [7], "{}", cluster.describe());
 }
 
-/// Witness 5 alone gets the leader's entries, and so wins. The former leader is then the first full voter that is up to date.
+/// Witness 5 alone gets the leader's entries, and so wins. The former leader is then the first full voter
+/// that is up to date.
 #[test]
 fn witness_does_not_hand_back_to_a_leader_with_congested_links() {
     let mut cluster = layout("abcDE", 0);
@@ -358,7 +360,8 @@ fn witness_does_not_hand_back_to_a_leader_with_congested_links() {
     assert_eq!((cluster.leader(), cluster.commands(2)), (Some(2), vec![7]), "{}", cluster.describe());
 }
 
-/// Only witness 3 gets the leader's entries, and the heir, node 5, has faulty links too. Node 2 then needs the witness to win.
+/// Only witness 3 gets the leader's entries, and the heir, node 5, has faulty links too. Node 2 then needs
+/// the witness to win.
 #[test]
 fn healthy_voter_leads_after_two_leaders_have_failed_to_commit() {
     let mut cluster = layout("abCDe", 0);

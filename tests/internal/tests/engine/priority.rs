@@ -259,7 +259,8 @@ fn slow_catch_up_starts_no_backoff() {
     takes_over_after(&mut cluster, 3, PERIOD);
 }
 
-/// Commands take `leader_ms` on node 1, and `voter_ms` on node 3. Returns whether node 3 takes over between them.
+/// Commands take `leader_ms` on node 1, and `voter_ms` on node 3. Returns whether node 3 takes over between
+/// them.
 fn takes_over_between_long_commands(mut cluster: Cluster, leader_ms: u64, voter_ms: u64) -> bool {
     cluster.sends_advisories = true;
     cluster.elect(1);

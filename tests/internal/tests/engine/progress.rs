@@ -1,4 +1,5 @@
-//! Preferences and timeouts delay a connected quorum, but do not stop it. The model checker covers this in every state.
+//! Preferences and timeouts delay a connected quorum, but do not stop it. The model checker covers this in
+//! every state.
 
 use std::assert_matches;
 

@@ -100,8 +100,8 @@ fn any_node_accepts_write_and_group_quiesces_again() {
     }
 }
 
-/// Waking for each write is costly: with 1,000 groups written a few times per second, heartbeats and quiesce handshakes
-/// would be two thirds of all messages.
+/// Waking for each write is costly: with 1,000 groups written a few times per second, heartbeats and quiesce
+/// handshakes would be two thirds of all messages.
 #[test]
 fn write_on_quiesced_leader_wakes_no_node() {
     let (mut cluster, leader) = quiesced_with_any_leader();
@@ -134,8 +134,8 @@ fn read_is_confirmed_without_waking() {
         cluster.run(ELECTION_TIMEOUT_MS);
         assert!(is_confirmed(&cluster, read));
         assert!(all_quiesced(&cluster), "read on node {id}, leader {leader}");
-        // One quiesce request and acknowledgement per follower, plus a read request and response if a follower serves
-        // the read.
+        // One quiesce request and acknowledgement per follower, plus a read request and response if a
+        // follower serves the read.
         assert_eq!(sent(&cluster) - before, if id == leader { 4 } else { 6 });
     }
 }
@@ -161,8 +161,8 @@ fn read_triggers_failover_when_only_leader_replica_fails() {
     cluster.run_until(3 * ELECTION_TIMEOUT_MS, "a reply", |cluster| is_confirmed(cluster, read));
 }
 
-/// The leader has nothing left to send, so without a retry the followers would not apply the last command until the
-/// next write.
+/// The leader has nothing left to send, so without a retry the followers would not apply the last command
+/// until the next write.
 #[test]
 fn lost_last_commit_is_resent_while_quiesced() {
     let (mut cluster, leader) = quiesced_with_any_leader();
@@ -209,8 +209,8 @@ fn host_failure_triggers_failover() {
     quiesce_all(&mut cluster);
 }
 
-/// The leader's host is still up, so nothing wakes the followers. A client must still wait no longer than it would in
-/// an awake group.
+/// The leader's host is still up, so nothing wakes the followers. A client must still wait no longer than it
+/// would in an awake group.
 #[test]
 #[ignore = "needs a long run"]
 fn write_triggers_failover_when_only_leader_replica_fails() {
@@ -226,8 +226,8 @@ fn write_triggers_failover_when_only_leader_replica_fails() {
     }
 }
 
-/// The entry may remove the leader, whose replica is deleted once it commits while its host stays up. Followers that
-/// stayed quiesced would have no leader for ten minutes.
+/// The entry may remove the leader, whose replica is deleted once it commits while its host stays up.
+/// Followers that stayed quiesced would have no leader for ten minutes.
 #[test]
 fn membership_entry_wakes_follower() {
     let (mut cluster, leader) = quiesced_with_any_leader();
@@ -274,8 +274,8 @@ fn group_quiesces_without_down_node_and_catches_it_up() {
     quiesce_all(&mut cluster);
 }
 
-/// An idle leader sends no appends or heartbeats that carry the match index. The quiesce request must carry it, or the
-/// lost replica would go unnoticed.
+/// An idle leader sends no appends or heartbeats that carry the match index. The quiesce request must carry
+/// it, or the lost replica would go unnoticed.
 #[test]
 fn idle_leader_detects_follower_data_loss() {
     let (mut cluster, leader) = quiesced_with_any_leader();

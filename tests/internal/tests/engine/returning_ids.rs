@@ -1,4 +1,5 @@
-//! A removed id returns with an empty store, while peers and messages in flight may still mean its former member.
+//! A removed id returns with an empty store, while peers and messages in flight may still mean its former
+//! member.
 
 use std::assert_matches;
 use std::collections::BTreeSet;
@@ -51,8 +52,8 @@ pub(super) fn assert_becomes_voter(cluster: &mut Cluster, id: u64) {
     assert_eq!(cluster.commands(id), cluster.commands(1));
 }
 
-/// The former member has acknowledged a write and a heartbeat, and the leader has received neither. After `pause_ms`
-/// the leader no longer tracks it.
+/// The former member has acknowledged a write and a heartbeat, and the leader has received neither. After
+/// `pause_ms` the leader no longer tracks it.
 fn with_delayed_responses(pause_ms: u64) -> (Cluster, [Letter; 2]) {
     let mut cluster = bootstrapped();
     cluster.write(1, 7);
@@ -96,7 +97,8 @@ fn delayed_acknowledgement_does_not_permit_a_promotion() {
     assert!(is_rejected, "{reply:?}");
 }
 
-/// The heartbeat names what the former member has acknowledged. The new store would take that for its own loss.
+/// The heartbeat names what the former member has acknowledged. The new store would take that for its own
+/// loss.
 #[test]
 fn heartbeat_for_the_former_member_does_not_reach_the_new_store() {
     let mut cluster = bootstrapped();

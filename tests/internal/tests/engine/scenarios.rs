@@ -1,4 +1,5 @@
-//! Runs each script in `tests/internal/scenarios/` as a test. `REWRITE=1` replaces the expected output with the actual output.
+//! Runs each script in `tests/internal/scenarios/` as a test. `REWRITE=1` replaces the expected output with
+//! the actual output.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Tests with the simulator: random runs find no violation in the engine, and detect every injected bug.
 //!
-//! A seed determines the whole run. A failing run prints its seed, its trace and the command that reproduces it.
-//! `SEEDS=n` runs the first `n` seeds and `SEED=n` only that one; the `simulate` binary runs many more.
+//! A seed determines the whole run. A failing run prints its seed, its trace and the command that reproduces
+//! it. `SEEDS=n` runs the first `n` seeds and `SEED=n` only that one; the `simulate` binary runs many more.
 
 mod found;
 
@@ -66,10 +66,11 @@ fn zone_that_has_installed_a_snapshot_does_not_lag() {
     check_seed(268);
 }
 
-/// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable reads and
-/// correct client replies. Meanwhile messages are lost, duplicated and reordered, disks stall or fail, clocks drift,
-/// nodes crash, memberships change, leadership is transferred, and snapshots are built and sent. Once the faults stop,
-/// the cluster must converge (5.5, 5.6). Each seed draws its features, and some end with faults that never heal.
+/// Checks at every step the properties of figure 3, durability, the membership change rules, linearizable
+/// reads and correct client replies. Meanwhile messages are lost, duplicated and reordered, disks stall or
+/// fail, clocks drift, nodes crash, memberships change, leadership is transferred, and snapshots are built
+/// and sent. Once the faults stop, the cluster must converge (5.5, 5.6). Each seed draws its features, and
+/// some end with faults that never heal.
 #[test]
 fn safety_and_liveness_hold_under_random_faults() {
     let seeds = seeds();
@@ -140,7 +141,8 @@ fn seed_determines_run() {
     assert_eq!(hashes.len(), 3, "different seeds must give different runs");
 }
 
-/// Any subsequence of a run's events must be a valid run. Otherwise minimisation could turn one violation into another.
+/// Any subsequence of a run's events must be a valid run. Otherwise minimisation could turn one violation
+/// into another.
 #[test]
 #[ignore = "needs a long run"]
 fn subsequence_of_events_is_a_valid_run() {

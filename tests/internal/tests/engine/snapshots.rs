@@ -41,8 +41,8 @@ fn built(cluster: &Cluster, id: u64) -> u64 {
     cluster.metrics(id).counters.snapshots_built
 }
 
-/// All nodes apply the same entries at about the same time. Without jitter they would build their snapshots together
-/// and slow the whole cluster.
+/// All nodes apply the same entries at about the same time. Without jitter they would build their snapshots
+/// together and slow the whole cluster.
 #[test]
 fn jitter_staggers_snapshots_without_delaying_them() {
     let config = Config {
@@ -335,8 +335,8 @@ fn purge_is_rejected_beyond_snapshot_or_during_install() {
     assert_matches!(cluster.reply(request), Some(Reply::SnapshotFailed(SnapshotError::Installing)));
 }
 
-/// Neither manual nor automatic purges may rely on a corrupt snapshot. With an in-memory state machine, a crash before
-/// the next snapshot would lose both state and log.
+/// Neither manual nor automatic purges may rely on a corrupt snapshot. With an in-memory state machine, a
+/// crash before the next snapshot would lose both state and log.
 #[test]
 fn corrupt_snapshot_blocks_purging() {
     let tuning = Tuning { log_hold_entries_max: 15, ..Tuning::default() };

@@ -80,8 +80,8 @@ fn sole_voter_that_is_paused_or_waits_campaigns_only_on_request() {
     }
 }
 
-/// Node 1 has appended the membership in which node 2 votes alone, and has a lease because it gets no acknowledgement. Node 2 has
-/// voted for itself in that term, if it `has_lost` the election.
+/// Node 1 has appended the membership in which node 2 votes alone, and has a lease because it gets no
+/// acknowledgement. Node 2 has voted for itself in that term, if it `has_lost` the election.
 fn left_alone(has_lost: bool) -> Cluster {
     let mut cluster = Cluster::with_config(3, leases());
     cluster.skip(ELECTION_TIMEOUT_MS);
@@ -159,7 +159,8 @@ fn leader_that_has_removed_the_other_voters_serves_at_once() {
     assert_serves_at_once(&mut cluster, 1);
 }
 
-/// The leader that has removed itself has uncommitted entries that the sole voter lacks, and its messages arrive late.
+/// The leader that has removed itself has uncommitted entries that the sole voter lacks, and its messages
+/// arrive late.
 #[test]
 fn late_messages_of_the_previous_leader_do_not_stop_a_sole_voter() {
     let mut cluster = left_alone(false);

@@ -50,7 +50,8 @@ fn designated_leader_waits_for_durable_term() {
     cluster.elect_any();
 }
 
-/// Appends to a node that has not started are lost. Clients must not wait for the next heartbeat to reveal that.
+/// Appends to a node that has not started are lost. Clients must not wait for the next heartbeat to reveal
+/// that.
 #[test]
 fn late_starter_catches_up_immediately() {
     let mut cluster = new_group();

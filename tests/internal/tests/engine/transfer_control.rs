@@ -1,4 +1,5 @@
-//! A leadership transfer in progress: cancelling or redirecting it, and the writes that followers forward meanwhile.
+//! A leadership transfer in progress: cancelling or redirecting it, and the writes that followers forward
+//! meanwhile.
 
 use std::assert_matches;
 

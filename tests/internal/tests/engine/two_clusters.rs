@@ -1,5 +1,5 @@
-//! Two clusters with the same node ids can reach each other, as after an address mix-up. Misrouted messages must have
-//! no effect.
+//! Two clusters with the same node ids can reach each other, as after an address mix-up. Misrouted messages
+//! must have no effect.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +38,8 @@ fn is_misrouted(msg: &Letter, rng: &mut Rng) -> bool {
     matches!(msg.what, What::Message(_)) && rng.u64(0..4) == 0
 }
 
-/// Both clusters use similar campaign, round and term numbers, so only the cluster and store ids distinguish their
-/// messages. The invariants of both are checked at every step.
+/// Both clusters use similar campaign, round and term numbers, so only the cluster and store ids distinguish
+/// their messages. The invariants of both are checked at every step.
 #[test]
 fn misrouted_messages_do_not_mix_clusters() {
     for seed in 0..20 {

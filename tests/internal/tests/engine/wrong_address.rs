@@ -1,4 +1,5 @@
-//! Two clusters with the same node ids try to add one spare node, because an operator has given one of them a wrong address.
+//! Two clusters with the same node ids try to add one spare node, because an operator has given one of them a
+//! wrong address.
 
 use std::assert_matches;
 use std::collections::BTreeMap;
@@ -24,7 +25,8 @@ const CLAIM_MS: u64 = 10 * ELECTION_TIMEOUT_MS;
 
 struct Neighbours {
     clusters: [Cluster; 2],
-    /// The cluster whose harness runs the spare, and whose oracle checks it. The spare moves only while it has no data.
+    /// The cluster whose harness runs the spare, and whose oracle checks it. The spare moves only while it
+    /// has no data.
     home: usize,
     /// Whether each cluster is partitioned from the spare.
     is_cut: [bool; 2],
@@ -35,7 +37,8 @@ struct Neighbours {
 }
 
 impl Neighbours {
-    /// Each cluster has three voters and some commands, which are even in X and odd in Y. Each fills an append.
+    /// Each cluster has three voters and some commands, which are even in X and odd in Y. Each fills an
+    /// append.
     fn new() -> Self {
         let mut clusters = IDS.map(|id| {
             let mut config = purging();
@@ -141,7 +144,8 @@ impl Neighbours {
         self.clusters[side].deliver(letter);
     }
 
-    /// As in the real driver, a message goes to the membership's address, or else to the latest caller with that node id.
+    /// As in the real driver, a message goes to the membership's address, or else to the latest caller with
+    /// that node id.
     fn destination(&self, side: usize, letter: &Letter) -> usize {
         let What::Message(message) = &letter.what else { return side };
         let is_identity = matches!(message.body, Body::IdentityResponse { .. });
@@ -198,7 +202,8 @@ fn installing() -> Neighbours {
     all
 }
 
-/// Both clusters have added the spare, which has restarted between their handshakes. The later one is that of X.
+/// Both clusters have added the spare, which has restarted between their handshakes. The later one is that of
+/// X.
 fn added_twice() -> Neighbours {
     let mut all = Neighbours::new();
     all.add_unseen(Y);
@@ -278,7 +283,8 @@ fn handshake_is_repeated_at_once_by_the_same_cluster() {
     assert_matches!(all.clusters[X].reply(request), Some(Reply::MembershipChanged { .. }));
 }
 
-/// The log of the spare has only the first memberships of X. If those are of an earlier term, they might precede a recovery.
+/// The log of the spare has only the first memberships of X. If those are of an earlier term, they might
+/// precede a recovery.
 #[test]
 fn node_that_two_clusters_have_added_follows_one_and_is_reported_to_the_other() {
     for (has_new_term, restarts) in [(true, false), (true, true), (false, true)] {
@@ -354,7 +360,8 @@ fn disturb(all: &mut Neighbours, rng: &mut Rng, round: u64) {
     }
 }
 
-/// Both clusters' oracles check every step. Most actions interrupt the exchange of messages that the previous one began.
+/// Both clusters' oracles check every step. Most actions interrupt the exchange of messages that the previous
+/// one began.
 #[test]
 fn random_additions_through_a_wrong_address_do_not_mix_clusters() {
     let seeds = std::env::var("SEEDS").map_or(20, |count| count.parse().expect("a number of seeds"));

@@ -33,8 +33,8 @@ impl Oracle {
             if let Payload::Membership(membership) = &entry.payload {
                 self.members = membership.nodes().keys().copied().collect();
             }
-            // A member that ran a new build after the submission is excused: it may have been rolled back after the
-            // leader's check, which the leader cannot know.
+            // A member that ran a new build after the submission is excused: it may have been rolled back
+            // after the leader's check, which the leader cannot know.
             let Some(first) = self.first_new_command() else { continue };
             let is_old = |id: &&u64| self.new_until.get(id).is_none_or(|until| *until < first.submitted);
             if let Some(old) = self.members.iter().find(is_old) {

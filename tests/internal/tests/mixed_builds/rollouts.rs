@@ -82,8 +82,8 @@ async fn operate(cluster: &Cluster, random: &mut fastrand::Rng) {
     }
 }
 
-/// Whether an operator may roll back node `id`: before any version 2 command, or at any time for a learner that stores
-/// the version in use.
+/// Whether an operator may roll back node `id`: before any version 2 command, or at any time for a learner
+/// that stores the version in use.
 fn may_roll_back(cluster: &Cluster, id: u64) -> bool {
     let has_new_command = |id| {
         let log = cluster.disk(id).log;

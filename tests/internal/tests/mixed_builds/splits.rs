@@ -10,8 +10,8 @@ use openconsensus::{
 
 use super::builds::{AnyApp, App, Command, Wire};
 
-/// Applies one command per version in batches of `batch_len`, and returns the session rows of a group that splits off
-/// at index `at`.
+/// Applies one command per version in batches of `batch_len`, and returns the session rows of a group that
+/// splits off at index `at`.
 fn split_off_rows(versions: &[u32], batch_len: usize, at: u64) -> Vec<SessionRow> {
     let entry = |(index, &version)| {
         let command = Command { version, id: (index, 0), submitted: Duration::ZERO };

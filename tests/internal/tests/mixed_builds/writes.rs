@@ -1,5 +1,5 @@
-//! A version 2 command is rejected while any member is old, whichever node receives it. A member that was rolled back
-//! too late stops.
+//! A version 2 command is rejected while any member is old, whichever node receives it. A member that was
+//! rolled back too late stops.
 
 use futures::join;
 use openconsensus_tests::panics::catch;

@@ -199,7 +199,8 @@ impl System {
         }
     }
 
-    /// State Machine Safety (5.4.3): every state machine has applied a prefix of the committed commands, and a witness none.
+    /// State Machine Safety (5.4.3): every state machine has applied a prefix of the committed commands, and
+    /// a witness none.
     fn check_machine(&self, state: &mut State, id: u64) {
         let image = &state.node(id).machine;
         let applied = image.applied.last_applied.index;

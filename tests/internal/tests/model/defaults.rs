@@ -1,4 +1,5 @@
-//! Membership changes, snapshots, reads and transfers with pre-vote and check-quorum, which are on by default.
+//! Membership changes, snapshots, reads and transfers with pre-vote and check-quorum, which are on by
+//! default.
 
 use openconsensus::engine::Input;
 use openconsensus::{Config, RoleName, Tuning};
@@ -75,7 +76,8 @@ pub(crate) fn membership_with_defaults(bound: Bound) -> System {
     with_defaults("membership with defaults", Work::JointConsensus, budget, systems::replace_voter(bound))
 }
 
-/// Node 3 lags from the start. A write lets node 1 notice that, so both it and its successor may send a snapshot.
+/// Node 3 lags from the start. A write lets node 1 notice that, so both it and its successor may send a
+/// snapshot.
 pub(crate) fn snapshots_with_defaults(bound: Bound) -> System {
     let budget = Budget { snapshots: 1, ..bound.pick([of(1, 1), of(1, 1), of(2, 1)]) };
     let system = System {

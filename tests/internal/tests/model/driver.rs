@@ -1,4 +1,5 @@
-//! The model's driver. It applies entries and builds snapshots at once, and completes writes when the checker chooses.
+//! The model's driver. It applies entries and builds snapshots at once, and completes writes when the checker
+//! chooses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +64,8 @@ impl System {
                     message.body = Body::TransferRequest { transfer: 1, target: Some(self.engine_id(from)) };
                 }
                 self.weaken_identity_guard(state, to, &mut message);
-                // The model drops health reports, but a witness waits for one. So each acknowledgement brings a healthy one along.
+                // The model drops health reports, but a witness waits for one. So each acknowledgement brings
+                // a healthy one along.
                 let is_response = matches!(message.body, Body::AppendResponse { .. });
                 if self.witness == Some(to) && is_response && !state.is_healed {
                     let body = healthy_report();
@@ -197,8 +199,8 @@ impl System {
                 node.engine = engine;
                 node.engine.set_start_wait(node.now, Duration::ZERO);
             }
-            // An engine may reject a disk that an injected fault has corrupted, which ends this path. It must accept
-            // every other disk.
+            // An engine may reject a disk that an injected fault has corrupted, which ends this path. It must
+            // accept every other disk.
             Err(_) if self.fault != Fault::Nothing => {
                 state.is_over = true;
                 return;
@@ -302,8 +304,8 @@ impl System {
 
     /// Whether the model drops this message, to keep the state space small.
     fn is_dropped(&self, message: &Message<Test>) -> bool {
-        // Health only chooses the target of a transfer, and the model's operator tries every target. A notice of a transfer only
-        // tells the driver to queue writes.
+        // Health only chooses the target of a transfer, and the model's operator tries every target. A notice
+        // of a transfer only tells the driver to queue writes.
         openconsensus_internal_tests::engines::is_advisory(&message.body)
             || matches!(message.body, Body::Heartbeat { round: 1, .. }) && !self.first_heartbeats
     }

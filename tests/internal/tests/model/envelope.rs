@@ -18,7 +18,8 @@ pub(crate) struct Envelope {
     pub from: u64,
     pub to: u64,
     pub packet: Packet,
-    /// Its fingerprint under each permutation of the nodes. Envelopes are equal if their first fingerprints are.
+    /// Its fingerprint under each permutation of the nodes. Envelopes are equal if their first fingerprints
+    /// are.
     pub fingerprints: Vec<u64>,
 }
 

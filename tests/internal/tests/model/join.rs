@@ -19,8 +19,8 @@ pub(crate) enum Newcomer {
     Truncated,
     /// From another cluster, in which its addition is not committed.
     JoiningAnotherCluster,
-    /// From a copy of this cluster, which has the same ids but has committed other commands. The node is a member there. The same
-    /// happens when the voters are restored from old copies of their disks.
+    /// From a copy of this cluster, which has the same ids but has committed other commands. The node is a
+    /// member there. The same happens when the voters are restored from old copies of their disks.
     MemberOfCopy,
 }
 
@@ -80,7 +80,8 @@ impl System {
         self.step(state, 1, Input::ChangeMembership { request: RequestId(5002), change, expected: None });
     }
 
-    /// Node 1 adds the last node, and reaches only that node. A duplicate of the append with the addition stays in flight.
+    /// Node 1 adds the last node, and reaches only that node. A duplicate of the append with the addition
+    /// stays in flight.
     fn add_without_voters(&self, state: &mut State) {
         self.request_addition(state);
         loop {
@@ -94,7 +95,8 @@ impl System {
         }
     }
 
-    /// Leaves an addition that the next leader can discard. Of two voters, that requires node 1 to crash before its fsync.
+    /// Leaves an addition that the next leader can discard. Of two voters, that requires node 1 to crash
+    /// before its fsync.
     fn truncate_addition(&self, state: &mut State) {
         let disk = state.node(1).disk.clone();
         self.add_without_voters(state);
@@ -104,7 +106,8 @@ impl System {
         }
     }
 
-    /// Whether node `id` has the entries of another cluster, and no voter has added it. The rules do not apply to it.
+    /// Whether node `id` has the entries of another cluster, and no voter has added it. The rules do not
+    /// apply to it.
     pub(crate) fn is_outside(&self, state: &State, id: u64) -> bool {
         let is_added = |voter: &u64| state.node(*voter).engine.membership().is_member(id);
         self.newcomer.is_some_and(Newcomer::is_foreign)

@@ -1,12 +1,12 @@
 //! Model checking of the real engine: every interleaving of events, within bounds.
 //!
-//! A state is a cluster of unmodified engines with their disks, state machines and messages in flight. An action is one
-//! event, such as a delivery, a completed write, a timeout, a client request or a restart. The rules in `check.rs` are
-//! checked after each action, each as a property. Further properties require that every event the bound allows occurs
-//! at least once, so a vacuous exploration fails.
+//! A state is a cluster of unmodified engines with their disks, state machines and messages in flight. An
+//! action is one event, such as a delivery, a completed write, a timeout, a client request or a restart. The
+//! rules in `check.rs` are checked after each action, each as a property. Further properties require that
+//! every event the bound allows occurs at least once, so a vacuous exploration fails.
 //!
-//! [`progress`] adds that every quorum of each state serves again. A debug build checks that in the first states of the
-//! models of [`steering`], and for one in 100 sets of survivors in the others.
+//! [`progress`] adds that every quorum of each state serves again. A debug build checks that in the first
+//! states of the models of [`steering`], and for one in 100 sets of survivors in the others.
 //!
 //! # Running
 //!
@@ -17,46 +17,48 @@
 //! MODEL_BOUND=large MODEL_SECONDS=600 cargo test --release -p openconsensus-internal-tests --test model snapshots -- --include-ignored --nocapture
 //! ```
 //!
-//! The small bound is explored completely in a release build, or with an explicit `MODEL_BOUND=small`, as in `.ci/run model`.
-//! Otherwise the exploration stops after a fixed number of steps, which limits its time and memory. The search is
-//! breadth-first, so a truncated one is complete for all depths below the one that it prints.
+//! The small bound is explored completely in a release build, or with an explicit `MODEL_BOUND=small`, as in
+//! `.ci/run model`. Otherwise the exploration stops after a fixed number of steps, which limits its time and
+//! memory. The search is breadth-first, so a truncated one is complete for all depths below the one that it
+//! prints.
 //!
-//! `MODEL_STEPS` and `MODEL_SECONDS` set other limits. `MODEL_THREADS` parallelizes one large exploration; the default
-//! of one thread finds the shortest counterexample.
+//! `MODEL_STEPS` and `MODEL_SECONDS` set other limits. `MODEL_THREADS` parallelizes one large exploration;
+//! the default of one thread finds the shortest counterexample.
 //!
 //! # Abstractions, and why they are sound
 //!
-//! **Time.** Each node has its own clock, which advances in only three actions. It jumps by more than every timeout
-//! when the node's timers expire, and when the node receives a vote request "after a long silence". It advances by the
-//! heartbeat interval when a leader sends heartbeats, and that interval is 100,000 times shorter than the next timeout.
-//! So every time is either recent or older than all timeouts, and states record only which. Randomness only sets
-//! election deadlines; since all timers expire together, it is omitted. See `openconsensus::unstable::Fingerprint`.
+//! **Time.** Each node has its own clock, which advances in only three actions. It jumps by more than every
+//! timeout when the node's timers expire, and when the node receives a vote request "after a long silence".
+//! It advances by the heartbeat interval when a leader sends heartbeats, and that interval is 100,000 times
+//! shorter than the next timeout. So every time is either recent or older than all timeouts, and states
+//! record only which. Randomness only sets election deadlines; since all timers expire together, it is
+//! omitted. See `openconsensus::unstable::Fingerprint`.
 //!
-//! **Network.** The messages in flight are a set, so equal messages count as one. They are delivered in any order. A
-//! lost message is one that is never delivered, so loss is an action only for snapshots, whose sender is notified. A
-//! delivery that leaves the message in flight is a duplicate, and the budget limits those. Responses, commits, read
-//! requests and transfer messages from a term before the receiver's durable term are dropped: the engine ignores them
-//! and always will, because that term never decreases.
+//! **Network.** The messages in flight are a set, so equal messages count as one. They are delivered in any
+//! order. A lost message is one that is never delivered, so loss is an action only for snapshots, whose
+//! sender is notified. A delivery that leaves the message in flight is a duplicate, and the budget limits
+//! those. Responses, commits, read requests and transfer messages from a term before the receiver's durable
+//! term are dropped: the engine ignores them and always will, because that term never decreases.
 //!
 //! **Disks.** Writes complete in order, each at any later time. A crash keeps the completed writes and, with
-//! `torn_writes`, a prefix of the next one. A node is never marked as down, because that is equivalent to taking no
-//! steps. State machines apply at once, but installing a snapshot may take any time.
+//! `torn_writes`, a prefix of the next one. A node is never marked as down, because that is equivalent to
+//! taking no steps. State machines apply at once, but installing a snapshot may take any time.
 //!
-//! **Symmetry.** States that differ only by a permutation of interchangeable nodes are one state, whose fingerprint is
-//! the minimum over those permutations. An engine compares node ids only for equality, except to break a tie when a
-//! leader chooses its successor. Models in which that matters, or in which nodes have distinct roles, use no
-//! permutations.
+//! **Symmetry.** States that differ only by a permutation of interchangeable nodes are one state, whose
+//! fingerprint is the minimum over those permutations. An engine compares node ids only for equality, except
+//! to break a tie when a leader chooses its successor. Models in which that matters, or in which nodes have
+//! distinct roles, use no permutations.
 //!
-//! **Collisions.** Fingerprints have 64 bits. Among ten million states, the probability of a collision is about 1 in
-//! 300,000.
+//! **Collisions.** Fingerprints have 64 bits. Among ten million states, the probability of a collision is
+//! about 1 in 300,000.
 //!
 //! # Limits
 //!
-//! The checker misses bugs that need more terms, entries or crashes than the budget allows. It also misses bugs in the
-//! real driver, because the model has its own.
+//! The checker misses bugs that need more terms, entries or crashes than the budget allows. It also misses
+//! bugs in the real driver, because the model has its own.
 //!
-//! Pre-vote and check-quorum multiply the states, so they are on only in `defaults.rs`, in `pre_votes` and in the
-//! models of quiescence. The check of progress turns them on in every model. No model forwards writes.
+//! Pre-vote and check-quorum multiply the states, so they are on only in `defaults.rs`, in `pre_votes` and in
+//! the models of quiescence. The check of progress turns them on in every model. No model forwards writes.
 
 mod check;
 mod defaults;

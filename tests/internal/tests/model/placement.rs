@@ -36,8 +36,8 @@ impl System {
         assert_eq!(state.node(3).engine.membership().commit_zones(), 2, "{state}");
     }
 
-    /// Checks an entry that node `id` is the first to commit. No command comes from a witness. The entry is durable in enough zones, unless
-    /// an operator has asked for fewer.
+    /// Checks an entry that node `id` is the first to commit. No command comes from a witness. The entry is
+    /// durable in enough zones, unless an operator has asked for fewer.
     pub(crate) fn check_placement(&self, state: &mut State, id: u64, log_id: LogId, is_command: bool) {
         if is_command
             && self.witness.is_some()
@@ -141,7 +141,8 @@ pub(crate) fn relaxed_zones(bound: Bound) -> System {
     }
 }
 
-/// Node 2 cannot reach the other zone, so it commits nothing once it leads. Its reads must still cover what node 1 has committed.
+/// Node 2 cannot reach the other zone, so it commits nothing once it leads. Its reads must still cover what
+/// node 1 has committed.
 pub(crate) fn reads_without_zones(bound: Bound) -> System {
     let budget = bound.pick([of(1, 1), of(1, 2), of(2, 1)].map(|budget| Budget { reads: 1, ..budget }));
     System {

@@ -32,8 +32,8 @@ impl System {
         state.in_flight.extend(requests);
     }
 
-    /// Without an operator's order, a leader that remains a voter yields only to a higher priority, outside any membership
-    /// change, and never abandons one transfer for another.
+    /// Without an operator's order, a leader that remains a voter yields only to a higher priority, outside
+    /// any membership change, and never abandons one transfer for another.
     pub(crate) fn check_yield(&self, state: &mut State, id: u64, was_transferring: bool) {
         let node = state.node(id);
         let metrics = node.engine.metrics(node.now);

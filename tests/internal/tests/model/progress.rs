@@ -1,11 +1,12 @@
 //! Progress: from each state, any quorum of survivors serves again.
 //!
-//! The other nodes fail for good, and the messages in flight are lost. The real engines then [run on](crate::future).
-//! A write must commit, each surviving member must apply it and confirm a read, and a membership change must end. The
-//! check knows no rule of the engine, only the [exceptions](openconsensus::guide::health#the-liveness-guarantee) of the manual.
+//! The other nodes fail for good, and the messages in flight are lost. The real engines then [run
+//! on](crate::future). A write must commit, each surviving member must apply it and confirm a read, and a
+//! membership change must end. The check knows no rule of the engine, only the
+//! [exceptions](openconsensus::guide::health#the-liveness-guarantee) of the manual.
 //!
-//! Losing the messages misses nothing, because each delivery leads to another state of the model. A run thus depends
-//! only on the survivors, and equal survivors of different states need one run.
+//! Losing the messages misses nothing, because each delivery leads to another state of the model. A run thus
+//! depends only on the survivors, and equal survivors of different states need one run.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{Hash, Hasher};
@@ -80,8 +81,8 @@ impl System {
         })
     }
 
-    /// Whether `survivors` are a quorum of the committed membership and of their uncommitted ones, and no exception
-    /// applies.
+    /// Whether `survivors` are a quorum of the committed membership and of their uncommitted ones, and no
+    /// exception applies.
     fn owes_progress(&self, state: &State, survivors: &[&Node]) -> bool {
         let memberships = self.memberships_in_force(state, survivors);
         let has_quorum = |membership: &&Membership<Test>| {
@@ -110,8 +111,9 @@ impl System {
             && survivors.iter().any(wants_leader)
     }
 
-    /// Whether a surviving leader has accepted a change whose voters are a majority only with lost nodes that have
-    /// responded to it. That change may still begin. One that needs a node which has never responded must wait or fail.
+    /// Whether a surviving leader has accepted a change whose voters are a majority only with lost nodes that
+    /// have responded to it. That change may still begin. One that needs a node which has never responded
+    /// must wait or fail.
     fn may_begin_change_without_quorum(&self, state: &State, survivors: &[&Node]) -> bool {
         let has_accepted = |it: &&&Node| Some(it.id) == state.changing && it.engine.leading_term().is_some();
         let Some(leader) = survivors.iter().find(has_accepted) else { return false };

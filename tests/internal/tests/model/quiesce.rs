@@ -24,8 +24,8 @@ impl System {
         panic!("the nodes do not quiesce:\n{state}");
     }
 
-    /// Checks that a read on any node completes within two election timeouts, provided that a quorum is alive and that
-    /// no message is lost after those now in flight.
+    /// Checks that a read on any node completes within two election timeouts, provided that a quorum is alive
+    /// and that no message is lost after those now in flight.
     pub(crate) fn check_liveness(&self, state: &mut State) {
         if state.violation.is_some() || !state.nodes.iter().any(|node| node.engine.is_resting()) {
             return;

@@ -1,5 +1,5 @@
-//! A removed id returns with an empty store. Its former member has missed the removal and still runs, and every
-//! message for the id may reach both.
+//! A removed id returns with an empty store. Its former member has missed the removal and still runs, and
+//! every message for the id may reach both.
 
 use std::collections::BTreeSet;
 

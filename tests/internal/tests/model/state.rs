@@ -30,8 +30,8 @@ pub(crate) enum Rule {
     ReturnedIdIsNew,
 }
 
-/// An event that must occur at least once, so that a vacuous exploration fails. Each is a bit of [`State::events`] and
-/// a property of the checker.
+/// An event that must occur at least once, so that a vacuous exploration fails. Each is a bit of
+/// [`State::events`] and a property of the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Event {
@@ -86,7 +86,8 @@ pub(crate) struct Budget {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     pub leaders: BTreeMap<Term, u64>,
-    /// The committed entries from index 1: log id, command if any, and the term in which the commit became known.
+    /// The committed entries from index 1: log id, command if any, and the term in which the commit became
+    /// known.
     pub committed: Vec<(LogId, Option<u64>, Term)>,
     /// The pending reads, each with its node and the commit index when it was requested.
     pub reads: BTreeMap<RequestId, (u64, Index)>,
@@ -106,7 +107,8 @@ pub(crate) struct State {
     pub in_flight: BTreeMap<u64, Arc<Envelope>>,
     pub history: Arc<History>,
     pub left: Budget,
-    /// The node on which a change of the membership awaits its reply. The fingerprint of its engine shows that.
+    /// The node on which a change of the membership awaits its reply. The fingerprint of its engine shows
+    /// that.
     pub changing: Option<u64>,
     pub violation: Option<Arc<Violation>>,
     /// This path has ended.

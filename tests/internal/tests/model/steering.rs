@@ -1,4 +1,5 @@
-//! Models in which an operator pauses a node's elections, moves a node or transfers leadership, beside other features.
+//! Models in which an operator pauses a node's elections, moves a node or transfers leadership, beside other
+//! features.
 
 use std::collections::BTreeSet;
 

@@ -59,7 +59,8 @@ pub(crate) struct System {
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
     pub size: u64,
-    /// If not empty, each node's initial log (as terms), term and vote. Otherwise all members start with entry 1.
+    /// If not empty, each node's initial log (as terms), term and vote. Otherwise all members start with
+    /// entry 1.
     pub logs: Vec<(&'static [Term], Term, Option<u64>)>,
     /// The leaders of earlier terms.
     pub leaders: &'static [(Term, u64)],
@@ -69,19 +70,20 @@ pub(crate) struct System {
     pub slow_disks: bool,
     /// A vote request may also arrive while the follower is in contact with its leader, not only long after.
     pub leases: bool,
-    /// All clocks jump together, as leases require. In the initial state node 2 has made a promise and node 3 has not.
-    /// A node that may time out may instead be told to campaign.
+    /// All clocks jump together, as leases require. In the initial state node 2 has made a promise and node 3
+    /// has not. A node that may time out may instead be told to campaign.
     pub shared_clock: bool,
     /// Deliver a new leader's first heartbeats, instead of dropping them.
     pub first_heartbeats: bool,
     /// A crash may tear a write.
     pub torn_writes: bool,
-    /// Only node 2 crashes, and it restarts with an empty disk. The cluster is bootstrapped as in production, so that
-    /// its membership has store ids.
+    /// Only node 2 crashes, and it restarts with an empty disk. The cluster is bootstrapped as in production,
+    /// so that its membership has store ids.
     pub loses_disk: bool,
     /// The last node has entries before it is added. The cluster is bootstrapped as in production.
     pub newcomer: Option<Newcomer>,
-    /// The last node is empty, and has the id of node 3, which still runs. The cluster is bootstrapped as in production.
+    /// The last node is empty, and has the id of node 3, which still runs. The cluster is bootstrapped as in
+    /// production.
     pub returning: Option<Return>,
     /// The group has just been split off from another, with node 1 as its leader.
     pub is_split_off: bool,
@@ -91,7 +93,8 @@ pub(crate) struct System {
     pub volatile_machine: bool,
     /// Whether the budget suffices to install a snapshot.
     pub installs: bool,
-    /// Election priorities by node id. The requests of the voters that outrank the leader are initially in flight.
+    /// Election priorities by node id. The requests of the voters that outrank the leader are initially in
+    /// flight.
     pub priorities: &'static [u32],
     /// The voter that is a witness. The cluster is bootstrapped as in production.
     pub witness: Option<u64>,
@@ -173,8 +176,8 @@ pub(crate) fn config() -> Config {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
-    /// Delivers a message. With `late`, the receiver has had no contact for longer than every timeout. With `again`,
-    /// the message stays in flight.
+    /// Delivers a message. With `late`, the receiver has had no contact for longer than every timeout. With
+    /// `again`, the message stays in flight.
     Deliver {
         envelope: Arc<Envelope>,
         late: bool,

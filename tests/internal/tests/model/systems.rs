@@ -41,7 +41,8 @@ impl Bound {
         }
     }
 
-    /// Whether only the first steps are explored. An explicit `MODEL_BOUND=small` explores all, even in a debug build.
+    /// Whether only the first steps are explored. An explicit `MODEL_BOUND=small` explores all, even in a
+    /// debug build.
     pub(crate) fn is_quick() -> bool {
         cfg!(debug_assertions) && std::env::var_os("MODEL_BOUND").is_none()
     }
@@ -106,8 +107,8 @@ pub(crate) fn crashes(bound: Bound) -> System {
     System { slow_disks, torn_writes: true, budget: bound.pick(budgets), ..System::new("crashes") }
 }
 
-/// A voter restarts with an empty disk under its old id. Its earlier acknowledgements have counted, so the rule that
-/// committed entries are durable on a quorum is disabled.
+/// A voter restarts with an empty disk under its old id. Its earlier acknowledgements have counted, so the
+/// rule that committed entries are durable on a quorum is disabled.
 pub(crate) fn lost_disk(bound: Bound) -> System {
     let budgets = [of(1, 0), of(2, 0), of(2, 1)].map(|budget| Budget { crashes: 1, ..budget });
     System {
@@ -175,7 +176,8 @@ pub(crate) fn lease_reads(bound: Bound) -> System {
     }
 }
 
-/// The leader removes itself, and serves lease reads until it learns that this is committed. Meanwhile node 2, the only voter, restarts.
+/// The leader removes itself, and serves lease reads until it learns that this is committed. Meanwhile node
+/// 2, the only voter, restarts.
 pub(crate) fn lease_of_a_sole_voter(bound: Bound) -> System {
     let small = Budget { reads: 1, crashes: 1, changes: 1, ..of(1, 0) };
     let medium = Budget { crashes: 2, timeouts: 2, ..small };
@@ -190,7 +192,8 @@ pub(crate) fn lease_of_a_sole_voter(bound: Bound) -> System {
     }
 }
 
-/// The same by joint consensus, after node 2 has voted for itself in the leader's term. So its vote does not show that it has led.
+/// The same by joint consensus, after node 2 has voted for itself in the leader's term. So its vote does not
+/// show that it has led.
 pub(crate) fn lease_of_a_defeated_voter(bound: Bound) -> System {
     System {
         name: "lease of a sole voter that has lost an election",
@@ -217,8 +220,8 @@ pub(crate) fn leases_on_slow_disks(bound: Bound) -> System {
     }
 }
 
-/// All nodes start quiesced. Clients, an unresponsive host or an election wake some of them. After each step, liveness
-/// is checked against the loss of all messages in flight and of one node, with or without its host.
+/// All nodes start quiesced. Clients, an unresponsive host or an election wake some of them. After each step,
+/// liveness is checked against the loss of all messages in flight and of one node, with or without its host.
 pub(crate) fn quiesce(bound: Bound) -> System {
     // Host heartbeats use this interval too, and recovery from a loss is simulated for two election timeouts.
     let heartbeat_interval_ms = Some(config().election_timeout_ms / 10);
@@ -236,8 +239,8 @@ pub(crate) fn quiesce(bound: Bound) -> System {
     }
 }
 
-/// A quiesced group serves a read, and in the largest bound a write. Quiesce requests and their responses are delayed,
-/// reordered or lost.
+/// A quiesced group serves a read, and in the largest bound a write. Quiesce requests and their responses are
+/// delayed, reordered or lost.
 pub(crate) fn quiesced_work(bound: Bound) -> System {
     let work = |writes, heartbeats| Budget { reads: 1, writes, heartbeats, ..Budget::default() };
     System {
@@ -263,8 +266,8 @@ pub(crate) fn split_off(bound: Bound) -> System {
     }
 }
 
-/// Figure 8 of the Raft paper, as far as three nodes can show it: node 1 led in term 2, node 3 in term 3 with the vote
-/// of node 2, and neither has replicated anything.
+/// Figure 8 of the Raft paper, as far as three nodes can show it: node 1 led in term 2, node 3 in term 3 with
+/// the vote of node 2, and neither has replicated anything.
 pub(crate) fn figure_8(bound: Bound) -> System {
     System {
         logs: vec![(&[1, 2], 3, None), (&[1], 3, Some(3)), (&[1, 3], 3, Some(3))],
@@ -310,7 +313,8 @@ fn add_newcomer(name: &'static str, voters: &[u64], newcomer: Newcomer, budget: 
     System { size, newcomer: Some(newcomer), ..change(name, voters, &[], to, budget) }
 }
 
-/// Only the new node has received its addition. A leader is elected, and repeats it. With three voters the old leader is still running.
+/// Only the new node has received its addition. A leader is elected, and repeats it. With three voters the
+/// old leader is still running.
 pub(crate) fn repeated_addition(bound: Bound) -> System {
     let voters: &[u64] = if bound == Bound::Small { &[1, 2] } else { &[1, 2, 3] };
     let budget = bound.pick([of(1, 0), of(1, 0), Budget { crashes: 1, ..of(2, 1) }]);

@@ -1,4 +1,5 @@
-//! The supplied logs and the state on redb pass their suites on the supplied disk. The other states run theirs in their own crates.
+//! The supplied logs and the state on redb pass their suites on the supplied disk. The other states run
+//! theirs in their own crates.
 
 use std::io;
 use std::marker::PhantomData;

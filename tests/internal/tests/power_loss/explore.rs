@@ -122,7 +122,8 @@ fn lose_power_later<S: Scenario>(
             |point| [Loss::All, Loss::Inherited, Loss::Random(random.u64(..))].map(|loss| (point, loss));
         points.iter().flat_map(&mut losses).collect()
     } else {
-        // An unrelated later fsync may cover what recovery failed to fsync, so the last point before it matters most.
+        // An unrelated later fsync may cover what recovery failed to fsync, so the last point before it
+        // matters most.
         let exit = points.len() - 1;
         let first = points.iter().position(|point| point.acknowledged != *before).unwrap_or(exit);
         let exposed = points.iter().rposition(|point| point.disk.has_unsynced_inherited_name()).unwrap_or(0);

@@ -1,4 +1,5 @@
-//! `FileSnapshots` survives repeated crashes, for a state that is a file or a directory, and fsyncs nothing itself.
+//! `FileSnapshots` survives repeated crashes, for a state that is a file or a directory, and fsyncs nothing
+//! itself.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

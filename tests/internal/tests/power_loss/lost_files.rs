@@ -55,8 +55,8 @@ fn wait_for_failure<S: Store>(node: &mut Node<S>, what: &str) -> io::Error {
     eventually_blocking(what, || failed.as_mut().now_or_never().ok_or(()))
 }
 
-/// Loses each file and directory in turn. If a restart would then fail or lack entries, the idle node must stop. If it is part of the
-/// log, no vote may be saved either.
+/// Loses each file and directory in turn. If a restart would then fail or lack entries, the idle node must
+/// stop. If it is part of the log, no vote may be saved either.
 pub(super) fn assert_losses_are_noticed<S: Store>() {
     let sample = super::temporary().unwrap();
     let (node, dir) = (used::<S>(sample.path()), sample.path().join("cluster/node"));

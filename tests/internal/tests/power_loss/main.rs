@@ -1,11 +1,12 @@
-//! Repeated crashes on real files: a process is killed, restarts on what the page cache holds, writes, and then loses
-//! power.
+//! Repeated crashes on real files: a process is killed, restarts on what the page cache holds, writes, and
+//! then loses power.
 //!
-//! A [`Scenario`] runs on the supplied disk, which records a crash point before each fsync. Unlike the suites, a scenario covers a
-//! log and a state together, their creation, and directory entries that reach the disk in any order.
+//! A [`Scenario`] runs on the supplied disk, which records a crash point before each fsync. Unlike the
+//! suites, a scenario covers a log and a state together, their creation, and directory entries that reach the
+//! disk in any order.
 //!
-//! `POWER_LOSS_SEED` changes the sample of crash points. `POWER_LOSS_EFFORT=points` kills the first process at every point, and
-//! `POWER_LOSS_EFFORT=pairs` also cuts the power of the second one at every point.
+//! `POWER_LOSS_SEED` changes the sample of crash points. `POWER_LOSS_EFFORT=points` kills the first process
+//! at every point, and `POWER_LOSS_EFFORT=pairs` also cuts the power of the second one at every point.
 
 #![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 

@@ -34,7 +34,8 @@ pub(super) trait Store {
 
     fn pairs(machine: &Self::Machine) -> io::Result<Pairs>;
 
-    /// Whether compaction has yet to replace files in `dir`. Valid only for a new node that has applied three batches.
+    /// Whether compaction has yet to replace files in `dir`. Valid only for a new node that has applied three
+    /// batches.
     fn is_compacting(_dir: &Path) -> bool {
         false
     }
@@ -61,7 +62,8 @@ impl<S: Store> Node<S> {
     }
 
     async fn work(&mut self) -> io::Result<()> {
-        // A node acts on its recovered state: it acknowledges its entries to the leader, and purges up to its snapshot.
+        // A node acts on its recovered state: it acknowledges its entries to the leader, and purges up to its
+        // snapshot.
         let found = self.log.load().await?;
         acknowledge("term", found.hard_state.term);
         acknowledge("entry", found.last.index);

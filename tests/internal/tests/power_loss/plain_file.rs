@@ -1,4 +1,5 @@
-//! The log suite passes a correct log on a plain file, whichever system calls that makes, and catches a broken one.
+//! The log suite passes a correct log on a plain file, whichever system calls that makes, and catches a
+//! broken one.
 
 mod journal;
 

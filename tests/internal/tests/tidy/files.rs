@@ -40,7 +40,8 @@ fn list(root: &Path) -> BTreeSet<String> {
     tracked(root).unwrap_or_else(|| walk(root, ""))
 }
 
-/// Returns `None` in a source archive, where git is missing, fails, or finds a repository without this project.
+/// Returns `None` in a source archive, where git is missing, fails, or finds a repository without this
+/// project.
 fn tracked(root: &Path) -> Option<BTreeSet<String>> {
     let output = git(root, &["ls-files", "-z"])?;
     let present = output.split('\0').filter(|path| root.join(path).is_file());

@@ -19,8 +19,8 @@ pub(crate) fn module_of(source: &Source) -> String {
     }
 }
 
-/// The absolute paths by which `mention` reaches its item: those of the imports on the way, and last that of the
-/// definition. They begin with `crate`, unless they belong to another crate or to a local item.
+/// The absolute paths by which `mention` reaches its item: those of the imports on the way, and last that of
+/// the definition. They begin with `crate`, unless they belong to another crate or to a local item.
 ///
 /// A lone name has none, because it may be a variable. If it is imported, then that import is a mention too.
 pub(crate) fn route(source: &Source, mention: &Mention) -> Vec<String> {

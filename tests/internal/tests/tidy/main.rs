@@ -1,4 +1,5 @@
-//! Lints over the repository's files: the architecture, the form of the code, and documents that must not drift.
+//! Lints over the repository's files: the architecture, the form of the code, and documents that must not
+//! drift.
 //!
 //! Each rule checks one file and reports the offending lines. It also runs on samples that it must reject and
 //! accept, so that a rule that no longer matches anything fails.

@@ -20,7 +20,8 @@ pub(super) struct Clients<'a, C: TypeConfig> {
 }
 
 impl<C: TypeConfig> Clients<'_, C> {
-    /// Writes concurrently through all nodes, retries the latest session write on each, and then reads on each.
+    /// Writes concurrently through all nodes, retries the latest session write on each, and then reads on
+    /// each.
     pub(super) async fn use_all_nodes(&self) -> Result<(), CheckError> {
         let ids = self.running.ids();
         try_join_all(ids.iter().chain(&ids).map(|id| self.write(*id, 0))).await?;

@@ -1,4 +1,5 @@
-//! `Gate`: the receiver between the network and a node. It checks what arrives, and injects faults into any network.
+//! `Gate`: the receiver between the network and a node. It checks what arrives, and injects faults into any
+//! network.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -174,7 +174,8 @@ impl<C: TypeConfig> Events<C> {
         )
     }
 
-    /// A write that is applied before it is acknowledged precedes all writes that begin later, so the order of the log is linearizable.
+    /// A write that is applied before it is acknowledged precedes all writes that begin later, so the order
+    /// of the log is linearizable.
     pub(super) fn on_acknowledge(&mut self, write: usize, response: &C::Response) -> Result<(), CheckError> {
         let Write { applied, command, .. } = &self.writes[write];
         let Some((index, applied)) = applied else {

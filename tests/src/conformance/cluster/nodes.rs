@@ -112,7 +112,8 @@ where
         Ok(())
     }
 
-    /// Stops a node as a crash does, and checks its state. Its disks lose their unsynced data, if the factories can simulate that.
+    /// Stops a node as a crash does, and checks its state. Its disks lose their unsynced data, if the
+    /// factories can simulate that.
     pub(super) async fn stop(&mut self, id: C::NodeId) -> Result<(), CheckError> {
         self.running.check()?;
         let raft = self.running.nodes.remove(&id).expect("the node is running");

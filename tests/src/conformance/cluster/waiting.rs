@@ -1,6 +1,7 @@
 //! `Running`: the running nodes, and waits that end at a timeout, a violation or the failure of a node.
 //!
-//! On a busy machine, any call may fail and leadership may move at any time. So callers retry, and expect no particular leader.
+//! On a busy machine, any call may fail and leadership may move at any time. So callers retry, and expect no
+//! particular leader.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -101,7 +102,8 @@ impl<C: TypeConfig> Running<C> {
         }
     }
 
-    /// Counts polls instead of reading the clock, so that a pause of the process does not use up the patience.
+    /// Counts polls instead of reading the clock, so that a pause of the process does not use up the
+    /// patience.
     async fn watch(&self) -> Result<(), CheckError> {
         for _ in 0..=self.patience.as_millis() / POLL_INTERVAL.as_millis() {
             self.runtime.let_pass(POLL_INTERVAL).await;

@@ -52,7 +52,8 @@ impl<'a, C: TypeConfig, F: GroupsFactory<C>> Subject<'a, C, F> {
         Ok(subject)
     }
 
-    /// Opens `disk` and finishes its removals, as a host does. Also returns the nodes that the host would start.
+    /// Opens `disk` and finishes its removals, as a host does. Also returns the nodes that the host would
+    /// start.
     pub(super) async fn recover(
         factory: &'a F,
         disk: F::Disk,
@@ -99,7 +100,8 @@ impl<'a, C: TypeConfig, F: GroupsFactory<C>> Subject<'a, C, F> {
         self.open_with_data("in a new node", group, &self.factory.application_data(group, id)).await
     }
 
-    /// Creates node `number`, and makes every kind of write. Each number gives other data, at overlapping indexes.
+    /// Creates node `number`, and makes every kind of write. Each number gives other data, at overlapping
+    /// indexes.
     pub(super) async fn fill(
         &mut self,
         group: GroupId,

@@ -103,7 +103,8 @@ async fn read_concurrently<C: TypeConfig>(
     Ok(())
 }
 
-/// Whether a read during an append may return `seen`: all the earlier entries, and a prefix of the appended ones.
+/// Whether a read during an append may return `seen`: all the earlier entries, and a prefix of the appended
+/// ones.
 fn is_between<C>(before: &Entries<C>, seen: &Entries<C>, after: &Entries<C>) -> bool
 where
     C: TypeConfig,

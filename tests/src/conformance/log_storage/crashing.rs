@@ -123,7 +123,8 @@ where
     fail_inside_each_kind(factory, Outage::Once).await
 }
 
-/// Checks that a failed write loses no acknowledged write, whether that was acknowledged before or after the failure.
+/// Checks that a failed write loses no acknowledged write, whether that was acknowledged before or after the
+/// failure.
 async fn check_after_failure<C, F>(
     subject: &mut Subject<'_, C, F>,
     mut allowed: Vec<Model<C>>,
@@ -168,10 +169,12 @@ where
     subject.close();
     let range = subject.model.purged.index + 1..subject.model.last().index + 10;
     for (number, disk) in copies.into_iter().enumerate() {
-        // A supervisor restarts a node that has failed, so the first attempt must not discard the corrupt data.
+        // A supervisor restarts a node that has failed, so the first attempt must not discard the corrupt
+        // data.
         for attempt in ["first", "second"] {
             let what = format!("corruption {number}, at the {attempt} start");
-            // An error at any step is correct. So is success with the right data, if the corruption hit unused bytes.
+            // An error at any step is correct. So is success with the right data, if the corruption hit
+            // unused bytes.
             let Ok(mut log) = factory.open(&disk).await else { continue };
             let Ok(state) = log.load().await else { continue };
             subject.model.check_state(&what, &state)?;

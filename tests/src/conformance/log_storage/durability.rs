@@ -112,7 +112,8 @@ where
     subject.crash(&what).await
 }
 
-/// Abandons a write and its log, as a killed process does. If `load` finds the write, a power loss must not undo it.
+/// Abandons a write and its log, as a killed process does. If `load` finds the write, a power loss must not
+/// undo it.
 pub(super) async fn kill_then_crash<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig,

@@ -82,8 +82,8 @@ impl<C: TypeConfig> Model<C> {
         }
     }
 
-    /// The states that a crash during `write` may leave: the complete write first, then no write, then each prefix of
-    /// an append.
+    /// The states that a crash during `write` may leave: the complete write first, then no write, then each
+    /// prefix of an append.
     pub(super) fn crash_states(&self, write: &Write<C>) -> Vec<Self> {
         let mut after = self.clone();
         after.apply(write);

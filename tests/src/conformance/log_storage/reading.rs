@@ -74,7 +74,8 @@ where
     F: LogStorageFactory<C>,
 {
     let mut subject = Subject::new(factory).await?;
-    // Entries of every kind, with a truncation, a further append and a purge. Checked before and after reopening.
+    // Entries of every kind, with a truncation, a further append and a purge. Checked before and after
+    // reopening.
     for (term, count) in [(1, 9), (1, 1), (2, 17)] {
         subject.append_next(term, count).await?;
     }

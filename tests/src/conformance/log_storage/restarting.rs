@@ -1,4 +1,5 @@
-//! Restarts on what an I/O error has left in the page cache, and on what reordered writes have left on the disk.
+//! Restarts on what an I/O error has left in the page cache, and on what reordered writes have left on the
+//! disk.
 
 use std::slice::from_ref;
 
@@ -69,7 +70,8 @@ where
     report_refusals(has_refused)
 }
 
-/// A log may take such an image for a corrupt one, as some databases do. It must not return what it was never given.
+/// A log may take such an image for a corrupt one, as some databases do. It must not return what it was never
+/// given.
 pub(super) async fn reordered_writes_never_become_entries<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig,
@@ -114,7 +116,8 @@ where
     Ok((subject, disk))
 }
 
-/// Starts the log, and cuts the power at once and after an append. Returns `false` if it starts only after a reboot.
+/// Starts the log, and cuts the power at once and after an append. Returns `false` if it starts only after a
+/// reboot.
 async fn restart<C, F>(factory: &F, disk: &Disk, allowed: &[Model<C>], what: &str) -> Result<bool, CheckError>
 where
     C: TypeConfig,

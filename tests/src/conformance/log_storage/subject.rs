@@ -67,7 +67,8 @@ where
         Ok(Self { factory, log: Some(log), disk, model })
     }
 
-    /// Recovers from a crash at this instant, if the factory can stage one, and fails unless that log matches the model.
+    /// Recovers from a crash at this instant, if the factory can stage one, and fails unless that log matches
+    /// the model.
     pub(super) async fn crash(&self, what: &str) -> Result<Option<Self>, CheckError> {
         let Some(disk) = self.factory.crashed(&self.disk) else { return Ok(None) };
         Self::recover(self.factory, disk, std::slice::from_ref(&self.model), what).await.map(Some)
@@ -184,7 +185,8 @@ pub(super) async fn open<C: TypeConfig, F: LogStorageFactory<C>>(
     Ok((log, state))
 }
 
-/// Fails unless `state`, which `log` has loaded, matches the model. If it ends early, a read tells whether the entries are lost.
+/// Fails unless `state`, which `log` has loaded, matches the model. If it ends early, a read tells whether
+/// the entries are lost.
 fn check_loaded<C: TypeConfig>(
     log: &impl RaftLogStorage<C>,
     state: &LogState<C>,

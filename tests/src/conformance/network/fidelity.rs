@@ -68,7 +68,8 @@ where
     Ok(())
 }
 
-/// Starts the hosts of two nodes with large ids, or else nodes 1 and 2: a factory that derives ports from ids may panic.
+/// Starts the hosts of two nodes with large ids, or else nodes 1 and 2: a factory that derives ports from ids
+/// may panic.
 async fn start_pair<C: TypeConfig, F: NetworkFactory<C>>(
     factory: &F,
 ) -> (Member<C, F>, Member<C, F>, Route<C>) {

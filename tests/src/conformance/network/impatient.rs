@@ -9,7 +9,8 @@ use openconsensus::{Receiver, TypeConfig};
 use super::{NetworkFactory, NetworkLimits, Started};
 use crate::conformance::samples::Samples;
 
-/// The timeout after a failure. One bug can make most checks time out, and the report appears only after the last.
+/// The timeout after a failure. One bug can make most checks time out, and the report appears only after the
+/// last.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The user's factory, with a short timeout once `has_failed` is set.

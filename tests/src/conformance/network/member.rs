@@ -67,7 +67,8 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
         self.recorder.received().appends.get(&from.id).cloned().unwrap_or_default()
     }
 
-    /// Sends heartbeats to `peer` at `node`, as a leader does, until the condition holds. Returns the last round.
+    /// Sends heartbeats to `peer` at `node`, as a leader does, until the condition holds. Returns the last
+    /// round.
     pub(super) async fn heartbeat_until(
         &self,
         factory: &F,
@@ -94,7 +95,8 @@ impl<C: TypeConfig, F: NetworkFactory<C>> Member<C, F> {
         Ok(round)
     }
 
-    /// Waits until this node's received messages satisfy a condition. A timeout includes the last error of `sender`.
+    /// Waits until this node's received messages satisfy a condition. A timeout includes the last error of
+    /// `sender`.
     pub(super) async fn until(
         &self,
         factory: &F,

@@ -14,7 +14,8 @@ use crate::conformance::fields::ensure_same;
 use crate::conformance::samples::{commands_of, zero_id};
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, skip};
 
-/// Bounds the cost of testing a network's `message_bytes_max`. It exceeds the usual frame limits of 4 and 8 MiB.
+/// Bounds the cost of testing a network's `message_bytes_max`. It exceeds the usual frame limits of 4 and 8
+/// MiB.
 const PROBE_BYTES_MAX: u64 = 9 << 20;
 
 pub(super) async fn messages_to_one_peer_keep_their_order<C, F>(factory: &F) -> Result<(), CheckError>

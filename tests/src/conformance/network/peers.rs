@@ -140,7 +140,8 @@ where
     fresh.network.send(a.id, None, vec![heartbeat(1)]);
     a.send(&fresh, vec![heartbeat(2)]);
     eventually(factory, "a heartbeat to a fresh node", "it arrives", || fresh.heartbeats(&a) == [2]).await?;
-    // Its arrival is not required: the application may supply return routes from its configuration. `check_cluster` needs them.
+    // Its arrival is not required: the application may supply return routes from its configuration.
+    // `check_cluster` needs them.
     fresh.network.send(a.id, None, vec![heartbeat(3)]);
     // Now it learns the sender's address from the membership.
     a.recorder.received().heartbeats.clear();

@@ -197,8 +197,9 @@ where
             wait_for_result(factory, &what, begin(factory, &a, &b, request(factory, &a, 1, None), data))
                 .await?;
         ensure(result.is_err(), format!("{what}: {result:?}"), "an error")?;
-        // Data in flight may be lost with the connection, so the transfer need not have reached the receiver. If it
-        // has, the receiver's stream must fail, so that a prefix is not mistaken for the whole snapshot.
+        // Data in flight may be lost with the connection, so the transfer need not have reached the receiver.
+        // If it has, the receiver's stream must fail, so that a prefix is not mistaken for the whole
+        // snapshot.
         let expected = "the stream of the receiver ends in an error";
         b.until(factory, &a, &what, expected, |received| {
             received.snapshots_begun == received.snapshots.len()

@@ -37,8 +37,9 @@ pub(super) fn bytes_of(size: usize) -> (Vec<u8>, SnapshotStream) {
     (bytes, snapshot_stream(stream::iter(chunks)))
 }
 
-/// A request from `leader` for a transfer of `size_bytes`, different for each `number`. It resumes at an offset, or is
-/// an offset probe if the size is 0. A network must carry these fields without interpreting them.
+/// A request from `leader` for a transfer of `size_bytes`, different for each `number`. It resumes at an
+/// offset, or is an offset probe if the size is 0. A network must carry these fields without interpreting
+/// them.
 pub(super) fn request<C: TypeConfig, F: NetworkFactory<C>>(
     factory: &F,
     leader: &Member<C, F>,

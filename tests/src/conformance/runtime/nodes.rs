@@ -86,7 +86,8 @@ impl<'a, R: AsyncRuntime, F: Fn() -> R> Nodes<'a, F> {
         fail(last, "a leader is found")
     }
 
-    /// Writes through the current leader. Retries only after errors that guarantee that the write was not applied.
+    /// Writes through the current leader. Retries only after errors that guarantee that the write was not
+    /// applied.
     async fn write(&self, value: u64) -> Result<Response, CheckError> {
         for _ in 0..100 {
             let leader = self.leader().await?;

@@ -1,7 +1,7 @@
 //! One sample of every message that a node sends.
 //!
-//! The compiler cannot list the variants of a non-exhaustive enum here. The tests with planted bugs get them from serde, and fail if
-//! one has no sample.
+//! The compiler cannot list the variants of a non-exhaustive enum here. The tests with planted bugs get them
+//! from serde, and fail if one has no sample.
 
 use openconsensus::wire::{
     AppendResult, Body, Compare, DigestStatus, HealthReport, HostIdentity, HostMessage, Layouts,
@@ -315,7 +315,8 @@ impl<C: TypeConfig> Values<'_, C> {
         bodies
     }
 
-    /// Omits the errors that only the requesting node produces, and the leader hint, which a network may drop.
+    /// Omits the errors that only the requesting node produces, and the leader hint, which a network may
+    /// drop.
     fn rejections(&mut self) -> Vec<ChangeMembershipError<C>> {
         use ChangeMembershipError as Error;
         let id = self.ids[2];

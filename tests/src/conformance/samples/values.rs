@@ -25,7 +25,8 @@ const NODES: usize = 7;
 /// The number of shapes that [`Values::membership`] cycles through.
 pub(in crate::conformance) const SHAPES: u64 = 5;
 
-/// The indexes at which a representation gives out: six digits, `i32`, `u32`, `f64`, any text below 19 digits, and `i64`.
+/// The indexes at which a representation gives out: six digits, `i32`, `u32`, `f64`, any text below 19
+/// digits, and `i64`.
 pub(in crate::conformance) const BOUNDARIES: [Index; 6] =
     [1_000_000, 1 << 31, 1 << 32, 1 << 53, 1_000_000_000_000_000_000, NUMBER_MAX - 100];
 
@@ -158,7 +159,8 @@ impl<'a, C: TypeConfig> Values<'a, C> {
         Payload::InSession(Box::new(SessionCommand { write, command: self.command() }))
     }
 
-    /// The entries after `prev`: one of each kind for each membership shape in `shapes`, with a new term for each shape.
+    /// The entries after `prev`: one of each kind for each membership shape in `shapes`, with a new term for
+    /// each shape.
     pub(in crate::conformance) fn entries(
         &mut self,
         prev: LogId,
@@ -192,7 +194,8 @@ pub(in crate::conformance) fn zero_id<C: TypeConfig>(samples: &dyn Samples<C>) -
     (1..=NODES as u64).all(|number| samples.node_id(number) != zero).then_some(zero)
 }
 
-/// The widest distinct ids that the application's type holds. A conversion to a narrow type may panic or saturate.
+/// The widest distinct ids that the application's type holds. A conversion to a narrow type may panic or
+/// saturate.
 fn largest_ids<C: TypeConfig>(samples: &dyn Samples<C>) -> Option<[C::NodeId; NODES]> {
     [64, 63, 32, 31, 16, 15, 8].into_iter().find_map(|bits| {
         let ids =
@@ -201,8 +204,8 @@ fn largest_ids<C: TypeConfig>(samples: &dyn Samples<C>) -> Option<[C::NodeId; NO
     })
 }
 
-/// The timestamp of the entry at `index`. It leaps by 30 years shortly before each boundary, and so ends before 2262, the limit of
-/// 64-bit nanoseconds.
+/// The timestamp of the entry at `index`. It leaps by 30 years shortly before each boundary, and so ends
+/// before 2262, the limit of 64-bit nanoseconds.
 pub(in crate::conformance) fn time(index: Index) -> LogTime {
     const ERA_MS: u64 = 1_000_000_000_000;
     let starts = (2..).zip(BOUNDARIES.map(|boundary| boundary - 100));

@@ -77,8 +77,8 @@ where
     for upto in 1..=25 {
         other.apply_to(upto).await?;
     }
-    // One instance reaches entry 40 by applying, and the other by installing its snapshot. Then both apply the same
-    // entries.
+    // One instance reaches entry 40 by applying, and the other by installing its snapshot. Then both apply
+    // the same entries.
     let image = one.build().await?;
     other.install(&image, 5000).await?;
     other.check("an instance that installed the snapshot of another").await?;

@@ -104,8 +104,8 @@ where
     }
 }
 
-/// Recovers from a crash image. The current snapshot must be one of `snapshots`, and `upto` is the last entry that the
-/// state machine was given.
+/// Recovers from a crash image. The current snapshot must be one of `snapshots`, and `upto` is the last entry
+/// that the state machine was given.
 async fn check_crash<C, F>(
     factory: &F,
     scenario: &Scenario<C>,

@@ -9,8 +9,8 @@ use super::scenario::{LENGTH, Scenario};
 use super::subject::Subject;
 use crate::conformance::verdict::{CheckError, ensure, ensure_eq, ensure_ok};
 
-/// Passes if the state machine has no digests. This is not a separate check, because a newly skipped check would fail
-/// the callers of `assert_passed_except`.
+/// Passes if the state machine has no digests. This is not a separate check, because a newly skipped check
+/// would fail the callers of `assert_passed_except`.
 pub(super) async fn check_digests<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
     C: TypeConfig,

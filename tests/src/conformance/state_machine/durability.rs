@@ -148,7 +148,8 @@ where
     Ok(())
 }
 
-/// Whether `crashed` also works on a crash image. No state machine opens the first image, so only the factory can spoil the second.
+/// Whether `crashed` also works on a crash image. No state machine opens the first image, so only the factory
+/// can spoil the second.
 async fn images_can_crash<C, F>(peers: &mut Peers<'_, C, F>) -> Result<bool, CheckError>
 where
     C: TypeConfig,

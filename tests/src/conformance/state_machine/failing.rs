@@ -60,7 +60,8 @@ where
                 factory.fail_after(&run.subject.disk, NEVER);
             }
             let is_readable = check_contents(&mut run, &[before]).await?;
-            // The suite cannot tell whether it has ended a lasting outage, so a read may still fail after one.
+            // The suite cannot tell whether it has ended a lasting outage, so a read may still fail after
+            // one.
             if is_readable && outage == Outage::Once || can_read_snapshot(&mut run).await {
                 let what = run.history();
                 let checked = peers.check(&mut run.subject, run.promises, &what).await;
@@ -85,7 +86,8 @@ where
     Ok(())
 }
 
-/// Fails one operation of many batches, which reaches a periodic fsync. If the node would continue, a flush must cover them all.
+/// Fails one operation of many batches, which reaches a periodic fsync. If the node would continue, a flush
+/// must cover them all.
 pub(super) async fn fail_between_flushes<C, F>(factory: &F, scenario: &Scenario<C>) -> Result<(), CheckError>
 where
     C: TypeConfig,

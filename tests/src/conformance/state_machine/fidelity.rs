@@ -1,4 +1,5 @@
-//! Every field of the applied state, the snapshot metadata and the session rows survives, also with extreme values.
+//! Every field of the applied state, the snapshot metadata and the session rows survives, also with extreme
+//! values.
 
 use std::panic::AssertUnwindSafe;
 
@@ -23,7 +24,8 @@ where
     let has_gaps = factory.may_skip_indexes() && accepts_gaps(factory).await;
     let scenario = Scenario::of(factory, |has_sessions| entries(factory, has_gaps, has_sessions)).await?;
     let mut leader = Subject::new(factory, &scenario).await?;
-    // A restart hides what an install left in memory, and a build what it left on disk. So each has its own follower.
+    // A restart hides what an install left in memory, and a build what it left on disk. So each has its own
+    // follower.
     let mut restarting = Subject::new(factory, &scenario).await?;
     let mut building = Subject::new(factory, &scenario).await?;
     for upto in (1..=BOUNDARIES.len() as u64).map(|stage| stage * STAGE) {
@@ -46,8 +48,9 @@ where
     Ok(())
 }
 
-/// Whether it tolerates skipped indexes, which is the only way to reach a high one: snapshots are opaque. A node never skips any,
-/// so a state machine may reject that. The gap here is small, so that a failure on a high index does not pass for such a rejection.
+/// Whether it tolerates skipped indexes, which is the only way to reach a high one: snapshots are opaque. A
+/// node never skips any, so a state machine may reject that. The gap here is small, so that a failure on a
+/// high index does not pass for such a rejection.
 async fn accepts_gaps<C: TypeConfig, F: StateMachineFactory<C>>(factory: &F) -> bool {
     let probe = async {
         let blanks = |_| [5, 9].map(|index| Entry::new(LogId::new(1, index), Payload::Blank)).into();
@@ -62,7 +65,8 @@ fn entries<C: TypeConfig>(samples: &impl Samples<C>, has_gaps: bool, has_session
     let mut entries = Vec::new();
     for (stage, boundary) in (0..).zip(BOUNDARIES) {
         let first = if has_gaps { boundary - 1 } else { 1 + stage * STAGE };
-        // Commands with one number usually write one key, so their order shows even if no other samples conflict.
+        // Commands with one number usually write one key, so their order shows even if no other samples
+        // conflict.
         let mut payloads =
             Vec::from([0, 40].map(|bytes| Payload::Command(samples.command(1 + stage, bytes))));
         payloads.push(Payload::Membership(values.membership(stage)));

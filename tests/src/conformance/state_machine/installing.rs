@@ -81,8 +81,9 @@ where
     Ok(())
 }
 
-/// Runs `attempt`, whose installs of a snapshot of entry 60 must fail, on a state machine with another state and its
-/// own snapshot of entry 30. Both must be unchanged afterwards, and a valid install must still succeed.
+/// Runs `attempt`, whose installs of a snapshot of entry 60 must fail, on a state machine with another state
+/// and its own snapshot of entry 30. Both must be unchanged afterwards, and a valid install must still
+/// succeed.
 async fn check_failed_install<C, F>(
     factory: &F,
     attempt: impl AsyncFn(&mut F::Machine, &Image<C>) -> Result<(), CheckError>,
@@ -117,7 +118,8 @@ where
     F: StateMachineFactory<C>,
 {
     check_failed_install(factory, async |machine: &mut F::Machine, image: &Image<C>| {
-        // Fail before the first byte, partway, and after the last byte, when only the end of the stream is missing.
+        // Fail before the first byte, partway, and after the last byte, when only the end of the stream is
+        // missing.
         for part in [0, 1, 10, 15, 20] {
             let bytes = image.bytes.len() * part / 20;
             if machine.install_snapshot(image.broken(bytes)).await.is_ok() {

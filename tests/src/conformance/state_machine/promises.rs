@@ -70,7 +70,8 @@ where
         Ok(image)
     }
 
-    /// Fails unless `subject` keeps `promises`, and its snapshot gives a peer the right state. Returns that snapshot's entry.
+    /// Fails unless `subject` keeps `promises`, and its snapshot gives a peer the right state. Returns that
+    /// snapshot's entry.
     pub(super) async fn check(
         &mut self,
         subject: &mut Subject<'a, C, F>,

@@ -1,4 +1,5 @@
-//! Batches and states as large as those of a busy node, writes inside a build, and I/O errors inside a command.
+//! Batches and states as large as those of a busy node, writes inside a build, and I/O errors inside a
+//! command.
 
 use std::time::Duration;
 

@@ -28,7 +28,8 @@ where
     let scenario = Scenario::record(factory, 1).await?;
     let peers = &mut Peers::new(factory, &scenario);
     let mut has_refused = false;
-    // Entry 20 takes several pages, so that the next write does not happen to repeat all that a failed fsync has lost.
+    // Entry 20 takes several pages, so that the next write does not happen to repeat all that a failed fsync
+    // has lost.
     for (applied, step) in [(4, apply(21)), (21, FLUSH), (21, BUILD), (4, install(21)), (4, Step::Remove)] {
         let mut attempts = Attempts::at_every_call();
         while !attempts.is_done() {
@@ -109,7 +110,8 @@ where
     Ok((run, disk))
 }
 
-/// Starts the state machine, and cuts the power after each of two flushes. Returns `false` if it starts only after a reboot.
+/// Starts the state machine, and cuts the power after each of two flushes. Returns `false` if it starts only
+/// after a reboot.
 async fn restart<C, F>(
     peers: &mut Peers<'_, C, F>,
     disk: &Disk,

@@ -16,10 +16,11 @@ use crate::conformance::verdict::{CheckError, ensure_eq, ensure_ok};
 pub(super) const LENGTH: Index = 90;
 const HALF: Index = LENGTH / 2;
 
-/// A log with entries of every kind, and the responses and states of a reference instance that applied them one by one.
+/// A log with entries of every kind, and the responses and states of a reference instance that applied them
+/// one by one.
 ///
-/// Entries are addressed by their position, from 1. That is also their index, unless the log has gaps. In a scenario
-/// [of batches](Self::of_batches), a position is a batch.
+/// Entries are addressed by their position, from 1. That is also their index, unless the log has gaps. In a
+/// scenario [of batches](Self::of_batches), a position is a batch.
 pub(super) struct Scenario<C: TypeConfig> {
     /// The entries, split at the gaps.
     runs: Vec<Entries<C>>,
@@ -102,8 +103,8 @@ impl<C: TypeConfig> Scenario<C> {
         Ok(scenario)
     }
 
-    /// The batch of the entries after `before`, up to and including `upto`, and the sessions that will receive their
-    /// responses. It must not span a gap.
+    /// The batch of the entries after `before`, up to and including `upto`, and the sessions that will
+    /// receive their responses. It must not span a gap.
     pub(super) fn batch(&self, before: Index, upto: Index) -> (ApplyBatch<C>, Option<Sessions<C>>) {
         let (mut runs, mut offset) = (&self.runs[..], self.ends[before as usize]);
         let count = self.ends[upto as usize] - offset;
@@ -166,8 +167,8 @@ fn entry<C: TypeConfig, F: StateMachineFactory<C>>(
     let payload = match index % 9 {
         1 => Payload::Blank,
         4 => Payload::Membership(membership(factory, index + scenario)),
-        // The last of every three session writes retries the one before. Each write releases the responses of older
-        // ones.
+        // The last of every three session writes retries the one before. Each write releases the responses of
+        // older ones.
         6..=8 if has_sessions => {
             let number = if index % 9 == 8 { index - 1 } else { index };
             let session = SessionId { after: index / HALF * HALF, random: number % 2 };

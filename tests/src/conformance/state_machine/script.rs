@@ -198,7 +198,8 @@ where
         Box::pin(self.call(job, upto, image, polls)).await
     }
 
-    /// Runs `job`, and takes the state to `upto`, by `image` if there is one. They take turns of `polls`, and then run together.
+    /// Runs `job`, and takes the state to `upto`, by `image` if there is one. They take turns of `polls`, and
+    /// then run together.
     async fn call(
         &mut self,
         job: Option<Job>,

@@ -51,7 +51,8 @@ where
     check_many_sessions(factory).await
 }
 
-/// Stores many sessions. Then a late retry expires them all, and is itself rejected, so that its batch has rows but no commands.
+/// Stores many sessions. Then a late retry expires them all, and is itself rejected, so that its batch has
+/// rows but no commands.
 async fn check_many_sessions<C, F>(factory: &F) -> Result<(), CheckError>
 where
     C: TypeConfig,
@@ -82,7 +83,8 @@ where
     if count == MANY { Ok(()) } else { Err(CheckError::Incomplete { untested }) }
 }
 
-/// Whether it restarts after `length` blank entries. A factory may pair its state machines with a short log, and then rejects that.
+/// Whether it restarts after `length` blank entries. A factory may pair its state machines with a short log,
+/// and then rejects that.
 pub(super) async fn accepts_long_log<C: TypeConfig, F: StateMachineFactory<C>>(
     factory: &F,
     length: u64,

@@ -23,7 +23,8 @@ pub(super) struct Subject<'a, C: TypeConfig, F: StateMachineFactory<C>> {
     pub(super) disk: F::Disk,
     /// The position of the last applied entry in the scenario.
     pub(super) at: Index,
-    /// A thread may still work for a dropped future, and hold the database's lock. In a real restart, it would die.
+    /// A thread may still work for a dropped future, and hold the database's lock. In a real restart, it
+    /// would die.
     pub(super) has_dropped_job: bool,
 }
 
@@ -170,8 +171,9 @@ where
         Ok(())
     }
 
-    /// Reopens the state machine and recovers it like the driver, which installs the current snapshot if the state is
-    /// older. Fails unless the recovered state matches the scenario at some entry. Then applies the lost entries again.
+    /// Reopens the state machine and recovers it like the driver, which installs the current snapshot if the
+    /// state is older. Fails unless the recovered state matches the scenario at some entry. Then applies the
+    /// lost entries again.
     pub(super) async fn restart(&mut self, what: &str) -> Result<(), CheckError> {
         self.restart_from(what).await.map(drop)
     }
@@ -212,7 +214,8 @@ where
         let applied = ensure_ok(format!("{what}, the applied state"), machine.applied_state().await)?;
         self.machine = Some(machine);
         let index = applied.last_applied.index;
-        // Any entry up to the last one passed to `apply` is correct. Another is reported as a difference from that one.
+        // Any entry up to the last one passed to `apply` is correct. Another is reported as a difference from
+        // that one.
         self.at = self.scenario.position(applied.last_applied).map_or(upto, |position| position.min(upto));
         ensure_same(
             format!("{what}, the applied state"),

@@ -1,4 +1,5 @@
-//! `Endpoint`: a machine's network. It is the links themselves, or a `RequestNetwork` or `ByteNetwork` over them.
+//! `Endpoint`: a machine's network. It is the links themselves, or a `RequestNetwork` or `ByteNetwork` over
+//! them.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -136,7 +136,8 @@ impl Features {
     }
 }
 
-/// At least one voter stays a full node. Witnesses may be half of the voters or more, and so form quorums without much state.
+/// At least one voter stays a full node. Witnesses may be half of the voters or more, and so form quorums
+/// without much state.
 fn draw_witnesses(random: &mut fastrand::Rng, voters: u64, machines: u64) -> BTreeSet<u64> {
     let mut ids: Vec<u64> = (1..=voters).collect();
     random.shuffle(&mut ids);

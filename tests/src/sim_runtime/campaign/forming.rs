@@ -54,7 +54,8 @@ pub(super) async fn assign_zones(group: &Group, site: &Site) {
     .await;
 }
 
-/// Requests the `next` change until there is none. A request may fail because leadership moves or a new member still lags.
+/// Requests the `next` change until there is none. A request may fail because leadership moves or a new
+/// member still lags.
 async fn change_until_done(
     group: &Group,
     next: impl Fn(&Membership<RankedKv>) -> Option<MembershipChange<RankedKv>>,

@@ -11,7 +11,8 @@ use super::state::RankedKv;
 use crate::network::MemNetworkNode;
 use crate::sim_runtime::hosts::lock;
 
-/// The directed links that lose entries and snapshots but carry heartbeats, as with a wrong MTU. Clones share the data.
+/// The directed links that lose entries and snapshots but carry heartbeats, as with a wrong MTU. Clones share
+/// the data.
 #[derive(Clone, Default)]
 pub(in crate::sim_runtime) struct LinkFilter(Arc<Mutex<BTreeSet<(u64, u64)>>>);
 

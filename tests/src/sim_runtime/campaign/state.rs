@@ -1,4 +1,5 @@
-//! The application of a campaign: the key-value commands of `openconsensus-memstore`, on nodes with election priorities.
+//! The application of a campaign: the key-value commands of `openconsensus-memstore`, on nodes with election
+//! priorities.
 
 use std::collections::BTreeMap;
 use std::future::ready;

@@ -59,8 +59,8 @@ impl Device {
         self.lock().queue = Some(Queue { busy_until: world.now(), world, fsync_time });
     }
 
-    /// Starts to count the bytes of the logs, which must be empty. Writes beyond the capacity succeed, so that the
-    /// test can judge why they were made.
+    /// Starts to count the bytes of the logs, which must be empty. Writes beyond the capacity succeed, so
+    /// that the test can judge why they were made.
     pub fn set_capacity(&self, bytes: u64) {
         self.lock().capacity_bytes = Some(bytes);
     }

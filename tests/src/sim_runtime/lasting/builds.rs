@@ -1,6 +1,6 @@
-//! A member needs a snapshot on demand, while builds fail, take long or block `apply`. It must catch up if one voter
-//! that may lead can build. A leader that can build must stay, however long that takes, and one that cannot must
-//! not keep asking a voter that declines.
+//! A member needs a snapshot on demand, while builds fail, take long or block `apply`. It must catch up if
+//! one voter that may lead can build. A leader that can build must stay, however long that takes, and one
+//! that cannot must not keep asking a voter that declines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -60,7 +60,8 @@ impl Diagnosis {
                 Fault::SluggishFsync(_) if faults.has(id, |it| matches!(it, Fault::MildApply(_))) => {
                     &[DiskSlow]
                 }
-                // A node that catches up after a snapshot appends several entries at once, which the disk tears into two writes.
+                // A node that catches up after a snapshot appends several entries at once, which the disk
+                // tears into two writes.
                 Fault::SluggishFsync(time)
                     if CLEARLY_SLOWER <= 2 * *time
                         && faults.has(id, |it| matches!(it, Fault::SlowApply(_))) =>
@@ -78,8 +79,8 @@ impl Diagnosis {
             expected.extend(has_just_started.then_some(Unreachable));
             let has_faulty_link = view.nodes.keys().any(|peer| !faults.is_connected(id, *peer));
             if !view.is_due || has_faulty_link || has_lost_call(2 * self.recovery_max) {
-                // It may have tried to lead over faulty links or dead connections, or before the last change. The fault
-                // outlasts the recovery.
+                // It may have tried to lead over faulty links or dead connections, or before the last change.
+                // The fault outlasts the recovery.
                 expected.push(CommitSlow);
             }
             let clause = match node.fault {
@@ -92,7 +93,8 @@ impl Diagnosis {
         }
     }
 
-    /// A slow node catches up now and then, and has no fault until its backlog has grown again. A long install shows only while it lasts.
+    /// A slow node catches up now and then, and has no fault until its backlog has grown again. A long
+    /// install shows only while it lasts.
     fn may_look_healthy(&self, view: &View<'_>, leader: u64, id: u64) -> bool {
         let faults = view.faults;
         let is_slow = faults.is_thin(leader, id)
@@ -121,7 +123,8 @@ fn expected_faults(view: &View<'_>, leader: u64, id: u64) -> Vec<HealthFault> {
         // It drops entries beyond its limit, and later needs a snapshot.
         Fault::SlowApply(_) => &[ApplySlow, LogLagging],
         Fault::StalledFsync if view.group.id() == BUSY => &[DiskStalled],
-        // An append is overdue before the node's own stall timeout has passed. In the idle group the first one may come late.
+        // An append is overdue before the node's own stall timeout has passed. In the idle group the first
+        // one may come late.
         Fault::StalledFsync => &[DiskStalled, LogLagging],
         Fault::DiskFull => &[DiskFull],
         Fault::SlowFsync(_) => &[DiskSlow, DiskStalled, LogLagging],

@@ -30,7 +30,8 @@ pub(super) enum Fault {
     StalledFsync,
     /// Each log write takes this long: more than an election timeout, and up to twice the stall timeout.
     SlowFsync(Duration),
-    /// Each log write takes this long. It must not count as a fault: even an append after three other writes is not overdue.
+    /// Each log write takes this long. It must not count as a fault: even an append after three other writes
+    /// is not overdue.
     SluggishFsync(Duration),
     /// Each log write takes a time between those two. The node may count as slow.
     MildFsync(Duration),
@@ -60,7 +61,8 @@ pub(super) struct Faults {
     pub(super) sick: Vec<(u64, Fault)>,
     /// A node that misses some writes, and returns when the faults begin.
     pub(super) lagging: Option<u64>,
-    /// Whether clients write on the leader, sick or not, which leaves a group quiesced. Otherwise they write on healthy nodes.
+    /// Whether clients write on the leader, sick or not, which leaves a group quiesced. Otherwise they write
+    /// on healthy nodes.
     pub(super) writes_on_leader: bool,
 }
 
@@ -152,7 +154,8 @@ impl Faults {
 
     pub(super) async fn inject(&self, group: &Group, site: &Site) {
         let network = group.network();
-        // This does not count as a fault: connections between followers are often dead when a failover needs them.
+        // This does not count as a fault: connections between followers are often dead when a failover needs
+        // them.
         if site.features.has_nat() {
             site.nat.forget_idle_connections(group.world());
         }
@@ -248,7 +251,8 @@ impl Faults {
         !self.link_has(a, b, |_| true)
     }
 
-    /// Every set of healthy members, learners included, that are connected to each other and contain a quorum.
+    /// Every set of healthy members, learners included, that are connected to each other and contain a
+    /// quorum.
     pub(super) fn healthy_quorums(&self, membership: &Membership<RankedKv>) -> Vec<Vec<u64>> {
         let mut sets = vec![Vec::new()];
         for &id in membership.nodes().keys().filter(|id| self.is_healthy(**id)) {

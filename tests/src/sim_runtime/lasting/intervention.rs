@@ -1,4 +1,5 @@
-//! An operator who changes the membership beside lasting faults, and trusts the leader to reject what would do harm.
+//! An operator who changes the membership beside lasting faults, and trusts the leader to reject what would
+//! do harm.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -127,7 +128,8 @@ impl Intervention {
         }
     }
 
-    /// Wipes a machine, and checks that some full node has every acknowledged write, or can get it from a witness.
+    /// Wipes a machine, and checks that some full node has every acknowledged write, or can get it from a
+    /// witness.
     fn delete(&self, id: u64, promise: &Promise) {
         let group = &self.group;
         kill(group, id);

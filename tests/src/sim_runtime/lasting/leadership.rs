@@ -64,7 +64,8 @@ impl Leaders {
         self.has_lost_first = self.history.is_empty();
     }
 
-    /// Whether a former leader has crashed or is partitioned, so that its successor cannot learn what it has committed.
+    /// Whether a former leader has crashed or is partitioned, so that its successor cannot learn what it has
+    /// committed.
     pub(super) fn has_lost_one(&self, view: &View<'_>) -> bool {
         let (faults, leader) = (view.faults, view.leader.as_ref().map(|leader| leader.term));
         if self.has_lost_first {
@@ -100,8 +101,8 @@ impl Leaders {
         if earlier.iter().any(|old| self.always_able.contains(&old.id) && outranking(old.id) == 0) {
             view.fail("healthy leaders stay", format_args!("{history:?}"));
         }
-        // Each voter with a higher priority may try once, and lose leadership again. Its back-off outlasts the run.
-        // A leader that is slow or has faulty links may serve for a while, and then hand over once.
+        // Each voter with a higher priority may try once, and lose leadership again. Its back-off outlasts
+        // the run. A leader that is slow or has faulty links may serve for a while, and then hand over once.
         let is_late_hand_over =
             |[old, new]: &[Leadership; 2]| new.is_late && old.id != new.id && !view.able.contains(&old.id);
         let late_max =
@@ -123,7 +124,8 @@ impl Leaders {
     }
 }
 
-/// The time in which `leader` must hand over, if it is slow. Either fault costs each write over half an election timeout.
+/// The time in which `leader` must hand over, if it is slow. Either fault costs each write over half an
+/// election timeout.
 fn transfer_max(view: &View<'_>, leader: &RaftMetrics<RankedKv>) -> Option<Duration> {
     // It compares its speed with that of the voters that it reaches.
     let is_peer = |peer: u64| view.able.contains(&peer) && view.faults.is_connected(leader.id, peer);

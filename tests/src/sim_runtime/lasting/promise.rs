@@ -1,14 +1,14 @@
 //! The liveness oracle for lasting faults. While a quorum with a current full voter is healthy and connected:
 //!
-//! - writes resume within the *recovery time*, the stall timeout plus ten maximum election timeouts, if the quorum and its learners
-//!   span the required zones;
+//! - writes resume within the *recovery time*, the stall timeout plus ten maximum election timeouts, if the
+//!   quorum and its learners span the required zones;
 //! - otherwise reads do, unless a leader was lost.
 //!
 //! Under a healthy leader, half the writes succeed. Every node's log and memory stay bounded. Even without
 //! such a quorum, every call gets a response.
 //!
-//! A run that misses the recovery time continues, and [`Recovery`] judges it. A full voter whose commits are late but advance
-//! may keep leading, so that time counts from its latest commit.
+//! A run that misses the recovery time continues, and [`Recovery`] judges it. A full voter whose commits are
+//! late but advance may keep leading, so that time counts from its latest commit.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,8 +199,8 @@ impl Promise {
         events.filter(|(owed, _)| self.checked.contains(owed)).map(|(_, event)| event).collect()
     }
 
-    /// Calls a node that should serve, and now and then any node. A leader with a broken link to a healthy node may still have a
-    /// quorum. It then stays, and that node cannot serve.
+    /// Calls a node that should serve, and now and then any node. A leader with a broken link to a healthy
+    /// node may still have a quorum. It then stays, and that node cannot serve.
     fn call(&mut self, view: &View<'_>) {
         let (faults, mut random) = (view.faults, self.group.world().generator());
         let leader = view.leader.as_ref().map(|leader| leader.id);
@@ -262,8 +262,8 @@ impl Promise {
         }
     }
 
-    /// Half the writes of a second must succeed, once a leader that can serve has led since `since`, and has had
-    /// time to clear the backlog. They get another second to end.
+    /// Half the writes of a second must succeed, once a leader that can serve has led since `since`, and has
+    /// had time to clear the backlog. They get another second to end.
     fn check_useful_work(&self, view: &View<'_>, since: Duration) {
         let (second, Some(leader)) = (Duration::from_secs(1), &view.leader) else { return };
         if !view.is_due || !view.able.contains(&leader.id) || view.now < since + 4 * second {
@@ -282,8 +282,9 @@ impl Promise {
         }
     }
 
-    /// A write may be held for a change of leader, and then fail to commit. A node whose own stores cannot keep
-    /// up makes its callers wait, which is its backpressure. So does a hung state machine while it leads.
+    /// A write may be held for a change of leader, and then fail to commit. A node whose own stores cannot
+    /// keep up makes its callers wait, which is its backpressure. So does a hung state machine while it
+    /// leads.
     fn check_responses(&self, view: &View<'_>) {
         let tuning = &self.group.shared.options.config.tuning;
         let more_ms =
@@ -364,7 +365,8 @@ impl<'a> View<'a> {
         self.nodes.values().map(|node| node.committed).max().max(self.inherited_progress())
     }
 
-    /// A leader cannot commit inherited entries before its own. Until then, the index that is durable on a quorum and in the required zones.
+    /// A leader cannot commit inherited entries before its own. Until then, the index that is durable on a
+    /// quorum and in the required zones.
     fn inherited_progress(&self) -> Option<Index> {
         let leader = self.leader.as_ref().filter(|leader| leader.applied.term < leader.term)?;
         let membership = &leader.membership.membership;

@@ -9,10 +9,12 @@ use openconsensus::{
 };
 use openconsensus_memstore::kv::Kv;
 
-/// Reads `data` as a value in the byte form without its checksum, which a fuzzer would not find, and as a value in its serde form.
+/// Reads `data` as a value in the byte form without its checksum, which a fuzzer would not find, and as a
+/// value in its serde form.
 ///
-/// Intact bytes decode as at most one type, and are never reported as corrupt. Corrupt bytes always are. Every value survives a round
-/// trip. The serde form supplies values that do not depend on the decoder under test.
+/// Intact bytes decode as at most one type, and are never reported as corrupt. Corrupt bytes always are.
+/// Every value survives a round trip. The serde form supplies values that do not depend on the decoder under
+/// test.
 ///
 /// # Panics
 ///

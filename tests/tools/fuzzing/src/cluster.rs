@@ -45,7 +45,8 @@ pub(crate) fn run(input: &mut BytesIn<'_>) {
     }
 }
 
-/// A cluster with store ids. Node 1 is a full voter in zone `a`; the input decides the kind and the zone of the others.
+/// A cluster with store ids. Node 1 is a full voter in zone `a`; the input decides the kind and the zone of
+/// the others.
 fn placed_cluster(
     input: &mut BytesIn<'_>,
     voters: u64,

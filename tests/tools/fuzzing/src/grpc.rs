@@ -15,8 +15,8 @@ type Codec = PostcardCodec;
 
 /// Decodes `data` as each thing that a peer can send: a request, each of its parts, and the codec's payloads.
 ///
-/// A decoded value must survive a round trip, and must not be much larger than its encoding. The codec must drop no
-/// information, and must reject an encoding with one byte added or removed.
+/// A decoded value must survive a round trip, and must not be much larger than its encoding. The codec must
+/// drop no information, and must reject an encoding with one byte added or removed.
 ///
 /// # Panics
 ///
@@ -89,8 +89,8 @@ fn round_trip<T: Debug>(
     assert!(decode([&encoded[..], &[0]].concat().into()).is_err(), "{value:?} decodes with a trailing byte");
 }
 
-/// The input may have overlong varints, and duplicate or unordered set members. Everything else must appear in
-/// `encoded` too.
+/// The input may have overlong varints, and duplicate or unordered set members. Everything else must appear
+/// in `encoded` too.
 fn check_nothing_is_lost(bytes: &[u8], encoded: &[u8]) {
     assert!(encoded.len() <= bytes.len(), "{encoded:?} is longer than its input {bytes:?}");
     if encoded.len() == bytes.len() {

@@ -185,8 +185,8 @@ fn data_offsets(file: &[u8]) -> Vec<usize> {
     (0..file.len()).filter(|position| !matches!(file[*position], 0 | 0xff)).collect()
 }
 
-/// Modifies, truncates or extends `bytes`, as `input` directs. It makes at most four changes, because heavy corruption
-/// is trivially detected.
+/// Modifies, truncates or extends `bytes`, as `input` directs. It makes at most four changes, because heavy
+/// corruption is trivially detected.
 fn corrupt(bytes: &mut Vec<u8>, data_offsets: &[usize], input: &mut BytesIn<'_>) {
     for _ in 0..=input.below(4) {
         if input.is_empty() || bytes.is_empty() {
@@ -208,11 +208,11 @@ fn corrupt(bytes: &mut Vec<u8>, data_offsets: &[usize], input: &mut BytesIn<'_>)
     }
 }
 
-/// Corrupts a log or a snapshot, and opens and reads it. The first byte selects the file, and the others describe the
-/// corruption.
+/// Corrupts a log or a snapshot, and opens and reads it. The first byte selects the file, and the others
+/// describe the corruption.
 ///
-/// The store must return an error or data that was written, and must not panic. A corrupt log may open in an earlier
-/// state, because redb falls back to the previous commit if the last one is unreadable.
+/// The store must return an error or data that was written, and must not panic. A corrupt log may open in an
+/// earlier state, because redb falls back to the previous commit if the last one is unreadable.
 ///
 /// # Panics
 ///
@@ -227,8 +227,8 @@ pub fn open_store(data: &[u8]) {
     }
 }
 
-/// redb panics on some corruption, and the store converts that to an error. libFuzzer's hook would abort on any panic,
-/// even a caught one, so this hook only prints.
+/// redb panics on some corruption, and the store converts that to an error. libFuzzer's hook would abort on
+/// any panic, even a caught one, so this hook only prints.
 fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| panic::set_hook(Box::new(|info| eprintln!("{info}"))));

@@ -11,7 +11,8 @@ fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Runs `target` on its corpus, and then on `runs` random inputs, about half of which are mutations of the corpus.
+/// Runs `target` on its corpus, and then on `runs` random inputs, about half of which are mutations of the
+/// corpus.
 fn replay(name: &str, target: fn(&[u8]), runs: u64) {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
     let mut files: Vec<PathBuf> =
@@ -70,7 +71,8 @@ fn byte_form_round_trips_or_rejects() {
     replay("byte_form", openconsensus_fuzzing::byte_form, 2000);
 }
 
-/// The golden data has every type and variant, so each field, variant number and length gets these values in turn.
+/// The golden data has every type and variant, so each field, variant number and length gets these values in
+/// turn.
 #[test]
 fn byte_form_survives_extreme_numbers_at_every_position() {
     // The varint that has `bits` bits set. An allocation for a length of 50 bits would abort the test.

@@ -17,7 +17,8 @@ pub struct Child {
     inner: std::process::Child,
     /// Set once the process is reaped. Its id may then belong to another process.
     status: Option<ExitStatus>,
-    /// The lines of standard output, from the first call of `read_line` on. The mutex only makes `Child` `Sync`.
+    /// The lines of standard output, from the first call of `read_line` on. The mutex only makes `Child`
+    /// `Sync`.
     lines: Option<Mutex<Receiver<io::Result<String>>>>,
 }
 
@@ -88,7 +89,8 @@ impl Child {
         self.wait_async(Duration::MAX).await.map(drop)
     }
 
-    /// Returns the next line of standard output without its line ending, or `None` once the process has closed the pipe.
+    /// Returns the next line of standard output without its line ending, or `None` once the process has
+    /// closed the pipe.
     ///
     /// # Errors
     ///
@@ -126,7 +128,8 @@ impl Child {
         self.inner.stdin = None;
     }
 
-    /// Blocks until the process exits, and collects its piped output, unless [`read_line`](Self::read_line) has taken the pipe.
+    /// Blocks until the process exits, and collects its piped output, unless [`read_line`](Self::read_line)
+    /// has taken the pipe.
     ///
     /// # Errors
     ///

@@ -10,7 +10,8 @@ use std::time::Duration;
 use crate::ports::free_ports;
 use crate::process::{Process, tail};
 
-/// The maximum number of starts, if other processes keep taking the cluster's ports before the nodes bind them.
+/// The maximum number of starts, if other processes keep taking the cluster's ports before the nodes bind
+/// them.
 const START_ATTEMPTS: usize = 5;
 
 /// An error quotes this many lines of each log.
@@ -122,8 +123,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Defines nodes 1 to `count` without starting them. With the prefix `node-`, node 1 has the data directory `node-1` and the log
-    /// `node-1.log` in `dir`, and errors call it `node 1`.
+    /// Defines nodes 1 to `count` without starting them. With the prefix `node-`, node 1 has the data
+    /// directory `node-1` and the log `node-1.log` in `dir`, and errors call it `node 1`.
     ///
     /// # Errors
     ///
@@ -140,8 +141,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Call this after a failed start. If attempts remain and a log contains "in use" or is unreadable, returns the
-    /// same nodes, not yet started, with new ports, data directories and logs.
+    /// Call this after a failed start. If attempts remain and a log contains "in use" or is unreadable,
+    /// returns the same nodes, not yet started, with new ports, data directories and logs.
     ///
     /// # Errors
     ///
@@ -233,7 +234,8 @@ impl Cluster {
         self.nodes_mut().try_for_each(Node::check_running)
     }
 
-    /// Whether any log contains `text`. An unreadable log counts, so that a check for panics cannot pass by mistake.
+    /// Whether any log contains `text`. An unreadable log counts, so that a check for panics cannot pass by
+    /// mistake.
     pub fn has_logged(&self, text: &str) -> bool {
         self.nodes.values().any(|node| node.process.read_log().ok().is_none_or(|log| log.contains(text)))
     }

@@ -10,12 +10,14 @@ use crate::child::Child;
 /// A tmpfs that outlives the processes that write to it. Dropping it discards its data.
 #[derive(Debug)]
 pub struct SmallDisk {
-    /// Holds the mount namespace. Other processes reach the mount through this one's working directory in `/proc`.
+    /// Holds the mount namespace. Other processes reach the mount through this one's working directory in
+    /// `/proc`.
     _keeper: Child,
 }
 
 impl SmallDisk {
-    /// Mounts a disk of `mib` MiB at `dir`, which must not exist yet. Returns `None` if the system does not let this user mount.
+    /// Mounts a disk of `mib` MiB at `dir`, which must not exist yet. Returns `None` if the system does not
+    /// let this user mount.
     ///
     /// # Errors
     ///

@@ -6,12 +6,13 @@ use std::ops::Range;
 
 use crate::allocator::allocate;
 
-/// Below the ephemeral range, so that no outgoing connection takes the port of a killed node before it restarts.
-/// Above the ports that the golden data names, whose tests run beside others.
-/// Below those of `openconsensus_service::testing`, which would take the port of a stopped node.
+/// Below the ephemeral range, so that no outgoing connection takes the port of a killed node before it
+/// restarts. Above the ports that the golden data names, whose tests run beside others. Below those of
+/// `openconsensus_service::testing`, which would take the port of a stopped node.
 const PORTS: Range<u16> = 19_500..28_000;
 
-/// Returns the first of `count` consecutive ports that are free now. Another process may still take one before it is bound.
+/// Returns the first of `count` consecutive ports that are free now. Another process may still take one
+/// before it is bound.
 ///
 /// # Errors
 ///

@@ -12,7 +12,8 @@ use crate::child::{Child, Signal};
 /// [`tail`] reads at most this much.
 const TAIL_BYTES_MAX: u64 = 64 << 10;
 
-/// A program that runs as a child of this one. Dropping it kills the process; during a panic, it also prints the end of the log.
+/// A program that runs as a child of this one. Dropping it kills the process; during a panic, it also prints
+/// the end of the log.
 #[derive(Debug)]
 pub struct Process {
     program: PathBuf,
@@ -26,9 +27,9 @@ impl Process {
         Self { program: program.to_owned(), log, child: None }
     }
 
-    /// Logs the command line, and starts the program in a process group of its own. A Ctrl-C at the terminal then reaches only the
-    /// caller, which decides how to stop its children. The program does not inherit its own `NAME_*` variables, except
-    /// `NAME_LOG`: they describe another cluster.
+    /// Logs the command line, and starts the program in a process group of its own. A Ctrl-C at the terminal
+    /// then reaches only the caller, which decides how to stop its children. The program does not inherit its
+    /// own `NAME_*` variables, except `NAME_LOG`: they describe another cluster.
     ///
     /// # Errors
     ///
@@ -50,14 +51,15 @@ impl Process {
         self.spawn(command.args(args).stdout(log)).map(drop)
     }
 
-    /// Whether an environment variable configures the program, as `KV_PEERS` does `kv`. Its log filter does not count.
+    /// Whether an environment variable configures the program, as `KV_PEERS` does `kv`. Its log filter does
+    /// not count.
     fn is_setting(&self, variable: &str) -> bool {
         let program = self.program.file_stem().unwrap_or_default().to_string_lossy().to_uppercase();
         variable.strip_prefix(&format!("{program}_")).is_some_and(|setting| setting != "LOG")
     }
 
-    /// Starts `command`, which runs the program directly or through a wrapper, and blocks until it prints its first line. Servers
-    /// print that line when they are ready. Only standard error goes to the log.
+    /// Starts `command`, which runs the program directly or through a wrapper, and blocks until it prints its
+    /// first line. Servers print that line when they are ready. Only standard error goes to the log.
     ///
     /// Returns the line, or `None` if the process exits without one.
     ///
@@ -106,7 +108,8 @@ impl Process {
         self.child.is_some()
     }
 
-    /// Takes the running process, for the blocking operations of [`Child`]. The program can then be started again.
+    /// Takes the running process, for the blocking operations of [`Child`]. The program can then be started
+    /// again.
     ///
     /// # Errors
     ///

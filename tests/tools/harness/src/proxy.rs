@@ -58,7 +58,8 @@ pub enum ProxyState {
     Open,
     /// The proxy waits this long between each read and its write.
     Slow(Duration),
-    /// Bytes are held, and connections stay open. They are delivered when the proxy opens, however old they are.
+    /// Bytes are held, and connections stay open. They are delivered when the proxy opens, however old they
+    /// are.
     Stalled,
     /// The bytes of clients are forwarded, and those of the target are dropped.
     LosesResponses,
@@ -145,12 +146,14 @@ impl Proxy {
         self.shared.controls.send_modify(|controls| controls.frozen_below = accepted);
     }
 
-    /// Breaks one connection after its client has sent the first byte count, the next after the second, and so on.
+    /// Breaks one connection after its client has sent the first byte count, the next after the second, and
+    /// so on.
     pub fn cut_after(&self, bytes: &[u64]) {
         self.shared.traffic().planned_cuts.extend(bytes);
     }
 
-    /// The number of connections that [`cut_after`](Self::cut_after) and [`ProxyOptions::cut_at`] have broken.
+    /// The number of connections that [`cut_after`](Self::cut_after) and [`ProxyOptions::cut_at`] have
+    /// broken.
     pub fn cuts(&self) -> usize {
         self.shared.traffic().cuts
     }
@@ -183,7 +186,8 @@ impl Shared {
     }
 }
 
-/// Aborting the task closes all connections. The function is not `async`, so only this crate compiles the task.
+/// Aborting the task closes all connections. The function is not `async`, so only this crate compiles the
+/// task.
 fn spawn_acceptor(listener: TcpListener, shared: Arc<Shared>) -> JoinHandle<()> {
     tokio::spawn(async move {
         let mut connections = JoinSet::new();

@@ -47,7 +47,8 @@ impl Mutant {
     }
 }
 
-/// Reads the files of `tests/tools/mutation/breaks` in name order, and checks that each mutant can be applied.
+/// Reads the files of `tests/tools/mutation/breaks` in name order, and checks that each mutant can be
+/// applied.
 pub(crate) fn load(workspace: &Path) -> Result<Vec<Mutant>, String> {
     let directory = workspace.join("tests/tools/mutation/breaks");
     let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));

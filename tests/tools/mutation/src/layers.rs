@@ -214,7 +214,8 @@ impl<'a> Runner<'a> {
 }
 
 fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<dyn Error>> {
-    // Use the workspace's unified features where that builds no extra targets, so that dependencies compile only once.
+    // Use the workspace's unified features where that builds no extra targets, so that dependencies compile
+    // only once.
     let is_unique = target.starts_with("--test=") && target != "--test=it";
     let from: &[&str] = if is_unique { &["--workspace"] } else { &["-p", package] };
     let output = copy
@@ -227,7 +228,8 @@ fn build(copy: &Copy, package: &str, target: &str) -> Result<Vec<Program>, Box<d
     }
     let lines = String::from_utf8(output.stdout)?;
     let messages = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    // A package id has the first form if the directory's name differs from the package's, and the second otherwise.
+    // A package id has the first form if the directory's name differs from the package's, and the second
+    // otherwise.
     let names = [format!("#{package}@"), format!("/{package}#")];
     let program = |message: Value| {
         let id = message["package_id"].as_str()?;

@@ -1,8 +1,8 @@
 //! Applies each mutant of `breaks/` to a copy of the workspace and reports which test layers catch it.
 //!
-//! A mutant is a plausible bug that compiles and usually works. Each names the layers that must catch it. The command
-//! fails if one of them misses it, if it does not compile, or if its text is no longer in the source. At the end,
-//! the tests that caught a mutant must pass without one.
+//! A mutant is a plausible bug that compiles and usually works. Each names the layers that must catch it. The
+//! command fails if one of them misses it, if it does not compile, or if its text is no longer in the source.
+//! At the end, the tests that caught a mutant must pass without one.
 
 mod breaks;
 mod copy;

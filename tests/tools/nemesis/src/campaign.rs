@@ -65,7 +65,8 @@ impl Against {
 pub struct Campaign {
     /// The program under test.
     pub against: Against,
-    /// The executable that runs a node when given `kv serve` or `shards serve` and their arguments, or that of `lease`.
+    /// The executable that runs a node when given `kv serve` or `shards serve` and their arguments, or that
+    /// of `lease`.
     pub program: PathBuf,
     /// How long faults are injected.
     pub duration: Duration,
@@ -102,7 +103,8 @@ impl Campaign {
         self.run_delayed(Duration::ZERO, progress).await
     }
 
-    /// Like [`run`](Self::run), but delays the traffic of the clients of `shards`, which lowers the load on the machine.
+    /// Like [`run`](Self::run), but delays the traffic of the clients of `shards`, which lowers the load on
+    /// the machine.
     ///
     /// # Errors
     ///
@@ -190,7 +192,8 @@ impl Campaign {
         Ok(())
     }
 
-    /// Injects and heals faults while the clients run, then verifies the final state. Returns the result of [`Target::check`].
+    /// Injects and heals faults while the clients run, then verifies the final state. Returns the result of
+    /// [`Target::check`].
     async fn inject_faults<T: Target>(
         &self,
         target: &mut T,

@@ -31,8 +31,9 @@ const READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Longer than any fault lasts, so that every write has a known outcome.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The election timeout is a little above the default, because all nodes share one machine. Frequent snapshots make a
-/// node that was down catch up from one. Leases enable lease reads. Small segments make the WAL rotate often.
+/// The election timeout is a little above the default, because all nodes share one machine. Frequent
+/// snapshots make a node that was down catch up from one. Leases enable lease reads. Small segments make the
+/// WAL rotate often.
 const SETTINGS: [&str; 12] = [
     "--election-timeout-ms",
     "200",
@@ -101,8 +102,8 @@ impl<P: Program> Cluster<P> {
         P::admin(self.processes.addresses(), options)
     }
 
-    /// Promotes all learners, and returns their number. Returns `None` once all nodes are voters and the membership is
-    /// not joint.
+    /// Promotes all learners, and returns their number. Returns `None` once all nodes are voters and the
+    /// membership is not joint.
     async fn promote_learners(&self, client: &Admin) -> Result<Option<u64>, ClientError> {
         let membership = client.member_list().await?;
         let kind =
@@ -182,8 +183,8 @@ impl<P: Program> Target for Cluster<P> {
         }
     }
 
-    /// The writers use all nodes. Each node also gets a reader of its own, so that a deposed leader keeps receiving
-    /// reads before it learns of the new term.
+    /// The writers use all nodes. Each node also gets a reader of its own, so that a deposed leader keeps
+    /// receiving reads before it learns of the new term.
     async fn clients(
         &mut self,
         count: u64,

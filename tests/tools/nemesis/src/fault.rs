@@ -81,8 +81,8 @@ impl Fault {
         Self::FillDisk,
     ];
 
-    /// Injects the fault. If there is no leader, a random node takes that role. Fails if a signal cannot be sent, or a
-    /// node does not shut down cleanly.
+    /// Injects the fault. If there is no leader, a random node takes that role. Fails if a signal cannot be
+    /// sent, or a node does not shut down cleanly.
     pub(crate) async fn inject(self, target: &mut impl Target, rng: &mut fastrand::Rng) -> Result<(), Error> {
         let leader = target.leader().await;
         let processes = target.processes();
@@ -140,8 +140,8 @@ impl Fault {
         Ok(())
     }
 
-    /// Whether the fault removes the leader but leaves a connected quorum, which must elect a new one before the fault
-    /// is healed.
+    /// Whether the fault removes the leader but leaves a connected quorum, which must elect a new one before
+    /// the fault is healed.
     pub fn takes_the_leader(self) -> bool {
         match self {
             Self::KillLeader

@@ -33,8 +33,8 @@ const FIRST_FINAL_READER_ID: u64 = 201;
 /// The number of keys in use at a time. It is small, so that clients contend.
 const KEYS: u64 = 8;
 
-/// How often the workload moves to new keys. This keeps each key's history short, and the old keys reveal data that is
-/// lost later.
+/// How often the workload moves to new keys. This keeps each key's history short, and the old keys reveal
+/// data that is lost later.
 const KEY_LIFETIME: Duration = Duration::from_secs(20);
 
 /// The consistency of the workload's reads.
@@ -149,8 +149,8 @@ impl<W: Workload> Load<W> {
         }
     }
 
-    /// Has each of `readers` read every key that was ever used, so that the history covers the final state. Fails if a
-    /// read fails.
+    /// Has each of `readers` read every key that was ever used, so that the history covers the final state.
+    /// Fails if a read fails.
     pub(crate) async fn read_all(&self, readers: Vec<impl Client<W>>) -> Result<(), String> {
         let history = self.shared.recorder.history();
         let keys: BTreeSet<_> =

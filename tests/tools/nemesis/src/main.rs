@@ -1,4 +1,5 @@
-//! `openconsensus-nemesis`: injects faults into five `kv`, `shards` or `lease` processes and checks their client histories.
+//! `openconsensus-nemesis`: injects faults into five `kv`, `shards` or `lease` processes and checks their
+//! client histories.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -41,11 +42,14 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Let an orchestrator that obeys the readiness route replace the nodes of lease, with mistakes in their flags or network
+    /// Let an orchestrator that obeys the readiness route replace the nodes of lease, with mistakes in their
+    /// flags or network
     Rollouts(RolloutArgs),
-    /// Start processes with restored, recovered, cloned, rolled-back, used or empty directories beside a serving cluster of lease
+    /// Start processes with restored, recovered, cloned, rolled-back, used or empty directories beside a
+    /// serving cluster of lease
     Strays(RolloutArgs),
-    /// Rehearse a restore or start a separate cluster on machines that a serving cluster of lease lists, and restart its nodes
+    /// Rehearse a restore or start a separate cluster on machines that a serving cluster of lease lists, and
+    /// restart its nodes
     Reuse(RolloutArgs),
 }
 
@@ -53,7 +57,8 @@ enum Command {
 struct RolloutArgs {
     /// The seeds: each is one rollout on a new cluster. By default a random one
     seeds: Vec<u64>,
-    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, 28 cover the strays, and 4 the reuse
+    /// How many consecutive seeds to run from each of those; 102 pair every move with every mistake, 28 cover
+    /// the strays, and 4 the reuse
     #[arg(long, default_value_t = 1, value_name = "N")]
     count: u64,
     /// The executable of lease; by default the one beside the nemesis

@@ -24,13 +24,15 @@ pub(crate) const CLIENTS: u64 = 0;
 /// The name of the file that fills the small disk.
 const FILLER: &str = "filler";
 
-/// The node processes, with a link for each ordered pair of nodes and from the clients to each node. Dropping it ends them all.
+/// The node processes, with a link for each ordered pair of nodes and from the clients to each node. Dropping
+/// it ends them all.
 #[derive(Debug)]
 pub(crate) struct Processes {
     pub(crate) nodes: Cluster,
     /// The node that has no state.
     pub(crate) witness: Option<u64>,
-    /// The connections that one node opens to another carry all Raft messages in that direction, and none back.
+    /// The connections that one node opens to another carry all Raft messages in that direction, and none
+    /// back.
     links: BTreeMap<(u64, u64), Proxy>,
     small_disk: Option<NodeDisk>,
     /// The state of the clients' links when there is no fault.
@@ -62,8 +64,8 @@ impl Processes {
         Ok(Self { nodes, witness, links, small_disk: None, client_links: ProxyState::Open })
     }
 
-    /// Mounts a small disk as the data directory of the last node, before its first start. Without permission to mount, it prints a
-    /// warning, or fails if `MUST_MOUNT` is set.
+    /// Mounts a small disk as the data directory of the last node, before its first start. Without permission
+    /// to mount, it prints a warning, or fails if `MUST_MOUNT` is set.
     pub(crate) fn mount_small_disk(&mut self) -> Result<(), Error> {
         let Some(id) = self.ids().pop() else { return Ok(()) };
         let mounted = SmallDisk::mount(self.data_dir(id), DISK_MIB).map_err(message)?;

@@ -1,5 +1,6 @@
-//! A rollout under load: an orchestrator that obeys the readiness route must lose neither a write nor the quorum, whatever is wrong
-//! with the nodes that it starts. Nor may stray processes that start beside the cluster.
+//! A rollout under load: an orchestrator that obeys the readiness route must lose neither a write nor the
+//! quorum, whatever is wrong with the nodes that it starts. Nor may stray processes that start beside the
+//! cluster.
 
 mod clients;
 mod fleet;
@@ -34,11 +35,13 @@ pub struct Rollout {
     pub program: PathBuf,
     /// The path that the orchestrator probes.
     pub route: String,
-    /// Chooses the cluster, the move and the mistake. Any 102 consecutive seeds pair each move with each mistake.
+    /// Chooses the cluster, the move and the mistake. Any 102 consecutive seeds pair each move with each
+    /// mistake.
     pub seed: u64,
     /// What happens to the cluster.
     pub kind: RolloutKind,
-    /// How long the orchestrator waits for readiness before the operator steps in, or how long the strays run.
+    /// How long the orchestrator waits for readiness before the operator steps in, or how long the strays
+    /// run.
     pub stall_time: Duration,
     /// An empty directory for data, logs and the history.
     pub folder: PathBuf,
@@ -56,7 +59,8 @@ pub enum RolloutKind {
 }
 
 impl Rollout {
-    /// Runs the rollout, checks the client history, and returns a summary. `progress` receives a line for each step.
+    /// Runs the rollout, checks the client history, and returns a summary. `progress` receives a line for
+    /// each step.
     ///
     /// # Errors
     ///
@@ -69,7 +73,8 @@ impl Rollout {
         let scenario = match self.kind {
             RolloutKind::Mistakes => Scenario::draw(self.seed, &mut rng),
             RolloutKind::Strays => Scenario::without_rollout(self.seed, &mut rng),
-            // The operator changes the members. In a debug build, the TLS handshakes of six nodes overload two cores.
+            // The operator changes the members. In a debug build, the TLS handshakes of six nodes overload
+            // two cores.
             RolloutKind::Reuse => Scenario {
                 has_autopilot: false,
                 has_tls: false,

@@ -5,7 +5,8 @@ use std::fmt;
 
 use kv::client::NodeStatus;
 
-/// Events that the nodes have reported. These are lower bounds, because events between two samples can be missed.
+/// Events that the nodes have reported. These are lower bounds, because events between two samples can be
+/// missed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Seen {
     /// Each leader, as `(term, node id)`.

@@ -40,8 +40,8 @@ const SPECIFIC_FAULT_PERIOD: usize = 4;
 /// The number of replicas of a healthy region.
 const REPLICAS: usize = 3;
 
-/// Small regions, so that there are many. Hosts are declared dead after 3 s, which some faults outlast. Lease reads are on,
-/// because they have more ways to fail.
+/// Small regions, so that there are many. Hosts are declared dead after 3 s, which some faults outlast. Lease
+/// reads are on, because they have more ways to fail.
 const SETTINGS: [&str; 6] = ["--region-mib", "1", "--gone-after", "3", "--lease-drift-ppm", "1000"];
 
 /// The hosts, and the workloads that run concurrently with the key-value clients.
@@ -74,7 +74,8 @@ async fn admin_request(client: &GrpcClient, wish: &Wish) -> Result<(), Error> {
     }
 }
 
-/// Checks that all hosts are registered, the regions cover the key space, and each has a leader and all its voters.
+/// Checks that all hosts are registered, the regions cover the key space, and each has a leader and all its
+/// voters.
 fn check_regions(map: &Map, hosts: usize) -> Result<(), Error> {
     if map.directory.hosts.len() < hosts {
         return Err(format!("{} of {hosts} hosts are known", map.directory.hosts.len()));
@@ -233,8 +234,8 @@ impl Target for Sharded {
         let _ = timeout(REQUEST_TIMEOUT, transfer).await;
     }
 
-    /// Drains the hosts, which is the closest that `shards` has to a demotion. Hosts that were drained earlier return
-    /// first.
+    /// Drains the hosts, which is the closest that `shards` has to a demotion. Hosts that were drained
+    /// earlier return first.
     async fn demote(&mut self, ids: &[u64]) {
         // Under faults, either request may fail, or time out and take effect later.
         let _ = timeout(REQUEST_TIMEOUT, self.undrain(Duration::ZERO)).await;

@@ -19,8 +19,8 @@ pub struct Summary {
     pub faults: BTreeMap<Fault, u64>,
     /// The number of operations with each outcome.
     pub counts: Counts,
-    /// The failover times: from each fault that removed the leader, and was not combined with another, until a write
-    /// that started after it was acknowledged.
+    /// The failover times: from each fault that removed the leader, and was not combined with another, until
+    /// a write that started after it was acknowledged.
     pub without_service: Vec<Duration>,
     /// The times from healing a fault until writes resumed.
     pub after_healing: Vec<Duration>,

@@ -61,7 +61,8 @@ pub(crate) trait Target: Sized {
     /// Collects the counters of the nodes that respond.
     async fn sample(&mut self);
 
-    /// Verifies the final state after all clients have stopped. Returns the number of keys, if the store reports it.
+    /// Verifies the final state after all clients have stopped. Returns the number of keys, if the store
+    /// reports it.
     async fn check(&mut self, timeout: Duration) -> Result<Option<u64>, Error>;
 
     /// The clients for the final reads.
@@ -92,7 +93,8 @@ pub(crate) trait Target: Sized {
         }
     }
 
-    /// Polls `check` until it succeeds. Fails at once if a node exits, and on timeout with the last error of `check`.
+    /// Polls `check` until it succeeds. Fails at once if a node exits, and on timeout with the last error of
+    /// `check`.
     async fn wait_until<T>(
         &mut self,
         what: &str,
@@ -111,7 +113,8 @@ pub(crate) trait Target: Sized {
         self.wait_until(what, timeout, async |target| target.check_health().await).await
     }
 
-    /// Injects a fault that is specific to this store, if it has one for this round, and returns its name. No other fault joins it.
+    /// Injects a fault that is specific to this store, if it has one for this round, and returns its name. No
+    /// other fault joins it.
     async fn inject_specific(
         &mut self,
         _round: usize,

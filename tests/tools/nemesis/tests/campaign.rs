@@ -1,5 +1,5 @@
-//! Short nemesis runs, which must pass with linearizable reads and fail with stale ones, and the rechecking of stored
-//! histories.
+//! Short nemesis runs, which must pass with linearizable reads and fail with stale ones, and the rechecking
+//! of stored histories.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -34,8 +34,8 @@ fn campaign(against: Against, dir: &Path, reads: Reads, seconds: u64) -> Campaig
     }
 }
 
-/// A busy machine gets less done, so a run is repeated with twice the duration until it has enough coverage, or reaches
-/// this duration.
+/// A busy machine gets less done, so a run is repeated with twice the duration until it has enough coverage,
+/// or reaches this duration.
 const SECONDS_MAX: u64 = 40;
 
 async fn assert_run_passes(against: Against, mut seconds: u64) {

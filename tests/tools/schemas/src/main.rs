@@ -1,5 +1,5 @@
-//! Generates Rust code from the protobuf schemas. The code is checked in next to them, so that builds need no protobuf
-//! compiler, and a test checks that it is up to date.
+//! Generates Rust code from the protobuf schemas. The code is checked in next to them, so that builds need no
+//! protobuf compiler, and a test checks that it is up to date.
 //!
 //! After changing a schema, run:
 //!

@@ -99,7 +99,8 @@ impl Cell {
         cells
     }
 
-    /// The cell with this name, even if no tier has it. Without a slash, the tier's cells that [match](Self::matches).
+    /// The cell with this name, even if no tier has it. Without a slash, the tier's cells that
+    /// [match](Self::matches).
     pub(crate) fn select(pattern: &str, tier: Tier) -> anyhow::Result<Vec<Self>> {
         if let Some((operation, causes)) = pattern.split_once('/') {
             let causes = causes.split('+').map(parse).collect::<Result<_, _>>()?;

@@ -8,13 +8,16 @@ use clap::ValueEnum;
 /// One number of a cell. Less is better, except for the throughput.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Figure {
-    /// The longest time for which a group had open calls and acknowledged none. The calls are writes, unless a cause says otherwise.
+    /// The longest time for which a group had open calls and acknowledged none. The calls are writes, unless
+    /// a cause says otherwise.
     Gap,
-    /// The 90th percentile of the time that a call took, with its retries. In an operation for hosts, the 99th.
+    /// The 90th percentile of the time that a call took, with its retries. In an operation for hosts, the
+    /// 99th.
     Wait,
     /// Acknowledged calls per second. If there is a hot group, its writes.
     Throughput,
-    /// Calls that were rejected for good, timed out, or have an unknown outcome. Also the failed transfers of a hand-over.
+    /// Calls that were rejected for good, timed out, or have an unknown outcome. Also the failed transfers of
+    /// a hand-over.
     Failed,
     /// Changes of leader. After a hand-over, also those that an even spread would still take.
     Leaders,
@@ -22,8 +25,8 @@ pub(crate) enum Figure {
     Builds,
     /// Calls of `install_snapshot`, or likewise the most at once.
     Snapshots,
-    /// The most entries in one log. On a disk that can fill, the most KiB in all its logs. Beside a slow host, the most KiB that
-    /// host 1 has in memory.
+    /// The most entries in one log. On a disk that can fill, the most KiB in all its logs. Beside a slow
+    /// host, the most KiB that host 1 has in memory.
     Log,
     /// The kinds of health fault that were raised on healthy nodes.
     Faults,

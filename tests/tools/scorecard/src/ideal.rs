@@ -13,7 +13,8 @@ use crate::surroundings::{
     Surroundings,
 };
 
-/// The default minimum and maximum election timeouts. A planned operation waits for no timer, so it gets the minimum.
+/// The default minimum and maximum election timeouts. A planned operation waits for no timer, so it gets the
+/// minimum.
 const ELECTION: u64 = 150;
 const ELECTION_MAX: u64 = 300;
 /// The default stall timeout, and the time within which the manual guarantees commits after a stall.
@@ -27,7 +28,8 @@ const SLOWNESS_RECOVERY: u64 = 10 * STALL + STALL_RECOVERY;
 const RETRY: u64 = 30 * SECOND;
 /// The pause of autopilot after the leader has rejected a change.
 const RETRY_CHANGE: u64 = 2 * SECOND;
-/// The round trips and fsyncs of a transfer: drain, catch up, notify, vote, commit the first entry, and write.
+/// The round trips and fsyncs of a transfer: drain, catch up, notify, vote, commit the first entry, and
+/// write.
 const FEW: u64 = 6;
 /// The share of the capacity that a saturating or excessive load must get.
 const THROUGHPUT_PERCENT: u64 = 70;
@@ -72,7 +74,8 @@ pub(crate) fn ideal(cell: &Cell) -> Figures {
         // The manual admits a second or two of work, and a short queue.
         Load::Excessive => PATIENCE / 10,
     };
-    // `current_snapshot` borrows the state machine, so `apply` waits for it. Only for a peer would a successor make the same call.
+    // `current_snapshot` borrows the state machine, so `apply` waits for it. Only for a peer would a
+    // successor make the same call.
     let open = if cell.operation == Operation::Backup { 0 } else { it.costs.open };
     // A write may meet the pauses of an old and a new leader.
     let blocked = open
@@ -185,7 +188,8 @@ fn needs(operation: Operation, it: &Surroundings) -> Needs {
 fn sickness_needs(it: &Surroundings) -> Needs {
     let moves = Needs { leader_changes: 1, ..Needs::default() };
     if matches!(it.sickness, Some((Sickness::LosesEntries, _))) && it.is_sick(2) {
-        // No leader can know that its successor is as sick. Each voter may try, and waits twice as long each time.
+        // No leader can know that its successor is as sick. Each voter may try, and waits twice as long each
+        // time.
         let outage = it.watch + PATIENCE;
         let tries = it.voters * u64::from((1 + outage / (it.voters * STALL)).ilog2());
         return Needs { leader_changes: tries, leader_losses: 1, outage, ..moves };
@@ -199,7 +203,8 @@ fn sickness_needs(it: &Surroundings) -> Needs {
         None | Some((Sickness::Migrating | Sickness::CostlyCommands | Sickness::PausingApply, _)) => {
             Needs::default()
         }
-        // The manual also gives an append a second for each MiB, and lets a leader that commits slowly stay for a while.
+        // The manual also gives an append a second for each MiB, and lets a leader that commits slowly stay
+        // for a while.
         Some((Sickness::CongestedUplink, _)) => {
             Needs { leader_losses: 1, outage: SLOWNESS_RECOVERY, ..moves }
         }
@@ -233,7 +238,8 @@ fn wire_time(it: &Surroundings, bytes: u64) -> u64 {
     bytes / it.costs.uplink_bytes_per_ms + calls * it.costs.round_trip
 }
 
-/// The least writes per second of a load that is not paced. A write may wait for the fsync in flight, besides its own.
+/// The least writes per second of a load that is not paced. A write may wait for the fsync in flight, besides
+/// its own.
 fn throughput(it: &Surroundings) -> u64 {
     let by_latency = CLIENTS * SECOND / (write_time(it) + it.costs.fsync);
     let capacity = SECOND.checked_div(it.costs.apply).map_or(by_latency, |by_apply| by_apply.min(by_latency));

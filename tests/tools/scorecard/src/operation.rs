@@ -12,11 +12,13 @@ pub(crate) const DOWNTIME: u64 = SECOND;
 pub(crate) const PARTITION: u64 = 20 * SECOND;
 /// How long a follower is down for maintenance.
 pub(crate) const MAINTENANCE: u64 = 20 * MINUTE;
-/// How often a follower restarts in [`Operation::RestartOften`], for how long it is down, and for how long it then runs.
+/// How often a follower restarts in [`Operation::RestartOften`], for how long it is down, and for how long it
+/// then runs.
 pub(crate) const RESTARTS: u64 = 8;
 pub(crate) const LONG_DOWNTIME: u64 = 1500;
 pub(crate) const UPTIME: u64 = 3 * SECOND;
-/// After what time autopilot takes a voter for dead, and a learner for stable. The former is short, to save CPU time.
+/// After what time autopilot takes a voter for dead, and a learner for stable. The former is short, to save
+/// CPU time.
 pub(crate) const DEAD_TIME: u64 = 5 * SECOND;
 pub(crate) const STABLE_TIME: u64 = 10 * SECOND;
 /// How long, and how many of the calls fail in [`Operation::FailingCalls`].
@@ -47,7 +49,8 @@ pub(crate) enum Operation {
     AutopilotGrows,
     /// A follower is down for [`MAINTENANCE`].
     Maintenance,
-    /// A follower returns after it has missed so many small commands that the others have compacted their logs.
+    /// A follower returns after it has missed so many small commands that the others have compacted their
+    /// logs.
     MissEntries,
     /// A follower returns after it has missed a few large commands.
     MissBytes,
@@ -57,8 +60,8 @@ pub(crate) enum Operation {
     FailingCalls,
     /// The leader falls sick. It ends when a healthy voter leads, if there is one.
     FallSick,
-    /// The same, in an idle group that started on very slow disks a minute ago. The leader also loses one link,
-    /// so that commits need its disk.
+    /// The same, in an idle group that started on very slow disks a minute ago. The leader also loses one
+    /// link, so that commits need its disk.
     FallSickAfterSlowStart,
     /// The leader crashes, and only a paused voter can win. It ends when another voter leads.
     StandIn,
@@ -74,7 +77,8 @@ pub(crate) enum Operation {
     PreferredCrashesLate,
     /// The voters of the two highest of three ranks return together.
     RanksReturn,
-    /// The preferred voter returns, and the operator at once transfers leadership to a third voter. It ends when the preferred one leads.
+    /// The preferred voter returns, and the operator at once transfers leadership to a third voter. It ends
+    /// when the preferred one leads.
     TransferDuringProbation,
     /// A neighbour's writes fill the link. This and the following are the operations for hosts.
     HotGroup,
@@ -88,8 +92,8 @@ pub(crate) enum Operation {
     WrongAddress,
     /// The neighbours get writes one after the other, in all twice as much as the disk holds.
     FillDisk,
-    /// Host 3 returns, and needs a snapshot in each group. Then host 2 crashes, which the neighbours do not use.
-    /// It ends when the other groups have their quorum back.
+    /// Host 3 returns, and needs a snapshot in each group. Then host 2 crashes, which the neighbours do not
+    /// use. It ends when the other groups have their quorum back.
     NeededSnapshot,
     /// Host 2 has been down for a while. Host 1 is drained without successors, which no group may allow.
     Drain,
@@ -97,11 +101,14 @@ pub(crate) enum Operation {
     RemoveAfterCrash,
     /// The neighbours, whose states have gigabytes, are all due for a snapshot. It ends when they have one.
     LongBuilds,
-    /// A host returns, and needs a snapshot of gigabytes in each neighbour. It ends when it has installed them.
+    /// A host returns, and needs a snapshot of gigabytes in each neighbour. It ends when it has installed
+    /// them.
     LongInstalls,
-    /// The neighbours get writes one after the other, while one of their five hosts is down and another has a slow disk.
+    /// The neighbours get writes one after the other, while one of their five hosts is down and another has a
+    /// slow disk.
     SlowHost,
-    /// Two hosts return over thin links, and need the neighbours' snapshots. Host 3 follows, and it ends when that has its own.
+    /// Two hosts return over thin links, and need the neighbours' snapshots. Host 3 follows, and it ends when
+    /// that has its own.
     SlowReceivers,
     /// Host 1 hands its leaderships over, while the database of host 3 works off the neighbours' backlog.
     HandOverToBusy,

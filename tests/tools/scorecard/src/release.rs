@@ -84,7 +84,8 @@ impl Release {
         Ok(())
     }
 
-    /// Describes each figure whose median in `outcomes` is worse than the release's, or than the bound of its trade.
+    /// Describes each figure whose median in `outcomes` is worse than the release's, or than the bound of its
+    /// trade.
     pub(crate) fn losses(&self, cell: &Cell, outcomes: &[Outcome]) -> Vec<String> {
         let Some(row) = self.table.get(&cell.to_string()) else { return Vec::new() };
         let loss = |figure| {

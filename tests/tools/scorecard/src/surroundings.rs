@@ -1,4 +1,5 @@
-//! The machines, network and load in which an operation runs. All times in this crate are virtual milliseconds.
+//! The machines, network and load in which an operation runs. All times in this crate are virtual
+//! milliseconds.
 
 use clap::ValueEnum;
 use openconsensus::Config;
@@ -155,7 +156,8 @@ pub(crate) enum Sickness {
     ThinDisk,
     /// It receives [`THIN_DOWNLINK_BYTES_PER_MS`].
     ThinDownlink,
-    /// The calls of `apply` of all its groups queue, and those of the neighbours take [`BUSY_APPLY`] for each command.
+    /// The calls of `apply` of all its groups queue, and those of the neighbours take [`BUSY_APPLY`] for each
+    /// command.
     BusyDatabase,
 }
 
@@ -240,7 +242,8 @@ pub(crate) struct Surroundings {
     pub sickness: Option<(Sickness, &'static [u64])>,
     /// How long the load runs before the measurement.
     pub warm_up: u64,
-    /// The shortest measurement. It is long if a pause is, or a quicker operation would raise the percentile of the waits.
+    /// The shortest measurement. It is long if a pause is, or a quicker operation would raise the percentile
+    /// of the waits.
     pub watch: u64,
     pub wait_percentile: usize,
 }

@@ -43,8 +43,8 @@ pub(crate) fn count_misses(known: &Exceptions, cells: &[Cell], outcomes: &[Vec<O
     count
 }
 
-/// Prints the cells that are worse than in the release, and returns their number. A cell that looks worse with other
-/// seeds than the release's runs again with those.
+/// Prints the cells that are worse than in the release, and returns their number. A cell that looks worse
+/// with other seeds than the release's runs again with those.
 pub(crate) fn count_losses(
     release: &Release,
     cells: &[Cell],

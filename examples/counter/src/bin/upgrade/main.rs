@@ -1,12 +1,13 @@
-//! A rolling upgrade to try by hand: one node of an application, at release `v1` or `v2`. It reads commands from standard input.
+//! A rolling upgrade to try by hand: one node of an application, at release `v1` or `v2`. It reads commands
+//! from standard input.
 //!
 //! ```text
 //! cargo run -p counter --bin upgrade -- v1 1 upgrade-data/1 127.0.0.1:7601
 //! cargo run -p counter --bin upgrade -- v1 2 upgrade-data/2 127.0.0.1:7602
 //! ```
 //!
-//! On the first, enter `bootstrap`, `join 2 127.0.0.1:7602` and `add 5`. Restart the nodes as `v2`, one at a time, and try `version`
-//! and `multiply 2` after each.
+//! On the first, enter `bootstrap`, `join 2 127.0.0.1:7602` and `add 5`. Restart the nodes as `v2`, one at a
+//! time, and try `version` and `multiply 2` after each.
 
 mod releases;
 

@@ -101,7 +101,8 @@ impl Application<Self> for V2 {
         let responses = batch.commands().map(|(stamp, command)| match *command {
             CommandV2::Add(n) => update(transaction, |total| total.wrapping_add(n)),
             CommandV2::Multiply(n) => {
-                // Only version 2 commands write the new table, so it stays empty while a rollback is possible.
+                // Only version 2 commands write the new table, so it stays empty while a rollback is
+                // possible.
                 transaction.open_table(FACTORS)?.insert(stamp.log_id.index, n)?;
                 update(transaction, |total| total.wrapping_mul(n))
             }

@@ -184,8 +184,9 @@ struct RunResult {
 
 /// Runs the clients and an import for at least 1500 requests, then checks the server's contents.
 async fn run(fault: Fault) -> RunResult {
-    // Client and server share this thread, so time is measured in scheduler rounds, and a busy machine causes no
-    // timeout. Left to itself, the paused clock would jump to the next timeout whenever all tasks wait for a socket.
+    // Client and server share this thread, so time is measured in scheduler rounds, and a busy machine causes
+    // no timeout. Left to itself, the paused clock would jump to the next timeout whenever all tasks wait for
+    // a socket.
     let mut clock = JoinSet::new();
     clock.spawn(async {
         loop {

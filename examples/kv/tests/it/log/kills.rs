@@ -105,7 +105,8 @@ fn restore_or_recovery_that_is_killed_at_any_step_never_starts_incomplete_and_ca
         fs::remove_dir_all(&dir).unwrap();
     };
     let has = |name: &str| dir.join(name).exists();
-    // Background threads make the order of steps vary, so the test keeps copies of the states that it needs again.
+    // Background threads make the order of steps vary, so the test keeps copies of the states that it needs
+    // again.
     let [uncommitted, committed] = ["uncommitted", "committed"].map(|name| killer.root.path().join(name));
     for args in [restore, recover] {
         for step in 1.. {

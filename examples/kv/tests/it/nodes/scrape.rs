@@ -104,7 +104,8 @@ impl Scrape {
     }
 }
 
-/// Returns the problem that `promtool check metrics` would report for a family and the labels of one of its series.
+/// Returns the problem that `promtool check metrics` would report for a family and the labels of one of its
+/// series.
 pub(crate) fn lint(name: &str, kind: &str, labels: &[&str]) -> Option<String> {
     let is_snake_case = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_lowercase())

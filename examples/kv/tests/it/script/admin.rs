@@ -11,7 +11,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
-/// Serves a call of the administration protocol with the encoded response that `admin` has for its method, and any other with `kv`.
+/// Serves a call of the administration protocol with the encoded response that `admin` has for its method,
+/// and any other with `kv`.
 #[derive(Clone)]
 pub(crate) struct WithAdmin<S, F> {
     pub(crate) kv: S,

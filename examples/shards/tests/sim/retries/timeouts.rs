@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Applies the first request and drops its response. Then overwrites `b`, and rejects writes that start at `b` until GC has removed its old value.
+/// Applies the first request and drops its response. Then overwrites `b`, and rejects writes that start at
+/// `b` until GC has removed its old value.
 struct OutageAfterFirst {
     cluster: Cluster,
     splits: bool,

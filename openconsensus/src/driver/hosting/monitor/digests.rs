@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::message::host::{BUCKETS, BUCKETS_PER_MESSAGE, HostMessage, bucket};
 use crate::types::GroupId;
 
-/// Groups that wake and quiesce cause transient differences. A bucket whose difference keeps changing gets this many
-/// timeouts to match.
+/// Groups that wake and quiesce cause transient differences. A bucket whose difference keeps changing gets
+/// this many timeouts to match.
 const CHANGING_TIMEOUTS: u32 = 3;
 
 pub(super) struct Digests {

@@ -23,8 +23,9 @@ pub struct PeerHost {
     pub identity: Option<HostIdentity>,
     /// Whether that heartbeat arrived within the election timeout. Hosts that share no group exchange none.
     pub is_alive: bool,
-    /// The fault in that heartbeat: [`DiskStalled`](HealthFault::DiskStalled) or [`ApplyStalled`](HealthFault::ApplyStalled) while such a call
-    /// of one of its groups is stalled, unless a call of another has returned since.
+    /// The fault in that heartbeat: [`DiskStalled`](HealthFault::DiskStalled) or
+    /// [`ApplyStalled`](HealthFault::ApplyStalled) while such a call of one of its groups is stalled, unless
+    /// a call of another has returned since.
     pub fault: Option<HealthFault>,
     /// Set if it was wiped: the store id that it should have. Replace its replicas, then call
     /// [`Host::expect_store`](crate::Host::expect_store).
@@ -83,11 +84,13 @@ pub(super) struct Peer<C: TypeConfig> {
     /// When to notify the replicas in `quiesced` that the peer is dead.
     pub(super) deadline: Instant,
     pub(super) is_suspected: bool,
-    /// Whether missing heartbeats prove that it is down. They do not once its group traffic has arrived without them.
+    /// Whether missing heartbeats prove that it is down. They do not once its group traffic has arrived
+    /// without them.
     pub(super) sends_heartbeats: bool,
     /// The groups whose quiesced local leader probes an absent member there.
     pub(super) probing: BTreeSet<GroupId>,
-    /// The groups that were told to stop probing. Each is woken when the host returns, even if its links have changed.
+    /// The groups that were told to stop probing. Each is woken when the host returns, even if its links have
+    /// changed.
     parked: BTreeSet<GroupId>,
 }
 
@@ -135,9 +138,9 @@ impl<C: TypeConfig> Peer<C> {
         (self.deadline, self.is_suspected) = (now + timeout, false);
     }
 
-    /// Marks the peer as suspected, and returns the replicas that rely on it. They keep the old `heard_at`, which later
-    /// heartbeats do not advance: a host that returns may have restarted, so its heartbeats no longer vouch for their
-    /// peers.
+    /// Marks the peer as suspected, and returns the replicas that rely on it. They keep the old `heard_at`,
+    /// which later heartbeats do not advance: a host that returns may have restarted, so its heartbeats no
+    /// longer vouch for their peers.
     pub(super) fn suspect(&mut self, now: Instant, timeout: Duration, host: C::NodeId) -> Vec<Silent<C>> {
         let heard_at = self.heard_at.get();
         self.heard_at = HeardAt::new(heard_at);
@@ -146,7 +149,8 @@ impl<C: TypeConfig> Peer<C> {
         self.quiesced.groups().map(|group| Silent { group, host, heard_at }).collect()
     }
 
-    /// Takes the groups that should stop probing. One continues, in case the host returns with protocol version 0.
+    /// Takes the groups that should stop probing. One continues, in case the host returns with protocol
+    /// version 0.
     pub(super) fn park(&mut self) -> Vec<GroupId> {
         let groups: Vec<_> = (1..self.probing.len()).filter_map(|_| self.probing.pop_last()).collect();
         self.parked.extend(&groups);

@@ -252,7 +252,8 @@ fn import_that_was_interrupted_or_overtaken_by_the_old_system_is_named() {
     assert!(start(Some(at(3, 20)), at(4, 21)).contains("the old system has since applied"));
 }
 
-/// What an embedder is told: whether to restore the snapshot, the calls of the log, and the engine's last and applied entries.
+/// What an embedder is told: whether to restore the snapshot, the calls of the log, and the engine's last and
+/// applied entries.
 fn plan(
     log: &FakeLog,
     state_machine: &FakeStateMachine,
@@ -391,15 +392,15 @@ fn tolerates_corrupt_snapshot_covered_by_log() {
     assert_eq!((recovered.applied.last_applied, recovered.snapshot), (LogId::ZERO, LogId::ZERO));
 }
 
-/// A node that lost its only copy of the state must not start empty, and vote for candidates that lack committed
-/// entries.
+/// A node that lost its only copy of the state must not start empty, and vote for candidates that lack
+/// committed entries.
 #[test]
 fn rejects_corrupt_snapshot_if_data_is_lost() {
     let cases = [
         // The log has been purged beyond the applied state.
         (purged(log(), at(1, 2)), LogId::ZERO, at(1, 3), SnapshotFault::Read),
-        // The snapshot was installed just before a crash. The log ends before it, or has a conflicting entry at its
-        // index.
+        // The snapshot was installed just before a crash. The log ends before it, or has a conflicting entry
+        // at its index.
         (log(), LogId::ZERO, at(4, 9), SnapshotFault::Read),
         (log(), at(1, 3), at(4, 9), SnapshotFault::Read),
         (log(), LogId::ZERO, at(4, 5), SnapshotFault::Read),

@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 /// The first interval while a member serves that has missed a comparison without a majority.
 const INTERVAL_IN_DISPUTE: Duration = Duration::from_secs(30);
 
-/// Doubles that interval with each comparison, because a member without a digest, or with other types, gets no verdict from any.
+/// Doubles that interval with each comparison, because a member without a digest, or with other types, gets
+/// no verdict from any.
 #[derive(Default)]
 pub(in crate::driver::replica) struct DisputeBackoff {
     /// How many members were outside the dispute at the latest visit.
@@ -63,8 +64,8 @@ impl<C: TypeConfig> Replica<C> {
         self.engine.leading_term().is_some() && 1 < self.engine.membership().nodes().len()
     }
 
-    /// Starts a periodic comparison if one is due, and returns when to check again. Followers keep the time too, or frequent elections
-    /// would prevent every comparison.
+    /// Starts a periodic comparison if one is due, and returns when to check again. Followers keep the time
+    /// too, or frequent elections would prevent every comparison.
     #[inline]
     pub(super) fn poll_interval(&mut self, now: Instant) -> Option<Instant> {
         let mut interval = self.compare_interval();
@@ -91,8 +92,9 @@ impl<C: TypeConfig> Replica<C> {
         Some(now)
     }
 
-    /// Called when the membership has new nodes. They replay the log over whatever their state holds, so data from before the bootstrap
-    /// makes replicas differ. A host waits for the interval, because it may open thousands of groups at once.
+    /// Called when the membership has new nodes. They replay the log over whatever their state holds, so data
+    /// from before the bootstrap makes replicas differ. A host waits for the interval, because it may open
+    /// thousands of groups at once.
     #[cold]
     pub(in crate::driver::replica) fn compare_newcomers(&mut self) {
         // They get a snapshot from a state machine that avoids a replay.

@@ -1,13 +1,14 @@
 //! The leader's side of one comparison, without I/O.
 //!
 //! 1. It polls the members, and waits up to the maximum election timeout for their responses.
-//! 2. It asks them for a digest at its last index. No member can have applied a later entry, and the request precedes the appends of
-//!    later entries. If a member misses the index all the same, the leader asks all members again with a new one.
+//! 2. It asks them for a digest at its last index. No member can have applied a later entry, and the request
+//!    precedes the appends of later entries. If a member misses the index all the same, the leader asks all
+//!    members again with a new one.
 //! 3. It sends each member its verdict.
 //!
-//! Only the polls are sent periodically. A request or verdict goes only to a member that has sent a status, which
-//! proves that it can decode them, and is resent if a later status shows that it was lost. The leader takes part like
-//! any other member.
+//! Only the polls are sent periodically. A request or verdict goes only to a member that has sent a status,
+//! which proves that it can decode them, and is resent if a later status shows that it was lost. The leader
+//! takes part like any other member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -31,7 +32,8 @@ pub(super) struct Coordinator<C: TypeConfig> {
     id: C::NodeId,
     membership: Membership<C>,
     members: BTreeMap<C::NodeId, Member>,
-    /// The number and index of the current request. Before the first attempt, the number is at least that of any earlier one.
+    /// The number and index of the current request. Before the first attempt, the number is at least that of
+    /// any earlier one.
     number: u64,
     index: Index,
     attempts: u32,
@@ -89,7 +91,8 @@ impl<C: TypeConfig> Coordinator<C> {
         }
     }
 
-    /// Records a member's [`Compare::Status`]. Returns the request or verdict that the member has missed, if any.
+    /// Records a member's [`Compare::Status`]. Returns the request or verdict that the member has missed, if
+    /// any.
     pub(super) fn on_status(
         &mut self,
         now: Instant,
@@ -140,7 +143,8 @@ impl<C: TypeConfig> Coordinator<C> {
         }
         self.attempts < ATTEMPTS_MAX
             && self.members.values().any(|member| member.status == DigestStatus::Missed)
-            // A divergence already found must not be discarded for another attempt, which might not finish in time.
+            // A divergence already found must not be discarded for another attempt, which might not finish in
+            // time.
             && self.comparison(now).diverged().is_empty()
     }
 
@@ -247,7 +251,8 @@ impl<C: TypeConfig> Coordinator<C> {
             let is_seconded = 1 < result.digests.values().flatten().filter(|it| **it == majority).count();
             return (is_seconded || !self.has_verdict).then_some(Compare::Verdict { number, has_diverged });
         }
-        // A state that is known to differ disputes no other, and a leader with such a state is not the one to serve on.
+        // A state that is known to differ disputes no other, and a leader with such a state is not the one to
+        // serve on.
         let trusted =
             result.digests.iter().filter(|(id, _)| !self.diverged.contains(id)).flat_map(|(_, it)| it);
         let is_disputed = trusted.clone().zip(trusted.skip(1)).any(|(one, next)| one != next);

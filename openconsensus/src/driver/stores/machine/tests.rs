@@ -418,8 +418,8 @@ fn corrupt_incoming_snapshot_is_not_fatal() {
     assert_eq!(fixture.state_machine.with(|state| state.applied.last_applied), LogId::ZERO);
 }
 
-/// A follower that stopped would be restarted, receive the whole snapshot again and stop again, and the cluster would
-/// lack a voter meanwhile.
+/// A follower that stopped would be restarted, receive the whole snapshot again and stop again, and the
+/// cluster would lack a voter meanwhile.
 #[test]
 fn full_disk_during_install_is_not_fatal() {
     let fixture = Fixture::new(Config::default());

@@ -14,7 +14,8 @@ const WAITING_PER_ABANDONED: u64 = 64;
 /// one for its own. The rest of its caller's time is for the fixed latency, and for earlier attempts.
 const BACKLOGS_PER_PATIENCE: u32 = 6;
 
-/// Callers that give up sooner have cancelled. A backlog short enough for them would starve a distant cluster.
+/// Callers that give up sooner have cancelled. A backlog short enough for them would starve a distant
+/// cluster.
 const TIMEOUT_MIN: Duration = HORIZON.checked_div(2).unwrap();
 
 /// With a shorter backlog than this allows, no batch could show that a rate has risen.
@@ -23,10 +24,12 @@ const PATIENCE_MIN: Duration = RESOLUTION.saturating_mul(2 * BACKLOGS_PER_PATIEN
 /// Added for each horizon in which few callers give up, so that a wave of timeouts has no lasting effect.
 const PATIENCE_GROWTH: Duration = HORIZON.checked_div(8).unwrap();
 
-/// A queue whose backlog is below the horizon runs empty by chance, so it must be idle this long after it was busy.
+/// A queue whose backlog is below the horizon runs empty by chance, so it must be idle this long after it was
+/// busy.
 const IDLE_MIN: Duration = HORIZON.checked_div(4).unwrap();
 
-/// How many calls wait, and how many have ended in each way. A call counts once, however many commands it has.
+/// How many calls wait, and how many have ended in each way. A call counts once, however many commands it
+/// has.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Calls {
     /// They are in the queue now.
@@ -97,8 +100,9 @@ impl Overload {
         }
     }
 
-    /// Judges the calls since `start` after a horizon. One abandoned call may be an ordinary cancellation, so among few
-    /// calls, such as large batches, the count goes on until there is a second, or enough have completed.
+    /// Judges the calls since `start` after a horizon. One abandoned call may be an ordinary cancellation, so
+    /// among few calls, such as large batches, the count goes on until there is a second, or enough have
+    /// completed.
     fn count_calls(mut self, now: Instant, calls: Calls) -> Self {
         let (since, before) = *self.start.get_or_insert((now, calls));
         if since + HORIZON <= now {
@@ -109,7 +113,8 @@ impl Overload {
                 _ => completed <= abandoned * COMPLETED_PER_ABANDONED,
             };
             if abandoned == 0 || !is_common {
-                // Rejections prevent timeouts, so their absence does not show that callers have become patient.
+                // Rejections prevent timeouts, so their absence does not show that callers have become
+                // patient.
                 self.patience = self.patience.map(|time| time.saturating_add(PATIENCE_GROWTH));
                 self.start = Some((now, calls));
             } else if 1 < abandoned {

@@ -41,14 +41,14 @@ impl EnqueueMode {
         matches!(self, Self::Single | Self::Streamed)
     }
 
-    /// Whether the queue may reject the commands to stay short. That would leave a gap in a stream or a large call, which also bound
-    /// themselves.
+    /// Whether the queue may reject the commands to stay short. That would leave a gap in a stream or a large
+    /// call, which also bound themselves.
     pub(super) fn may_shed(self) -> bool {
         !matches!(self, Self::Streamed | Self::LaterBatch)
     }
 
-    /// How many calls the `commands` of one chunk are, as evidence of how long callers wait. A stream is none: it may be
-    /// dropped at any item, and bounds itself.
+    /// How many calls the `commands` of one chunk are, as evidence of how long callers wait. A stream is
+    /// none: it may be dropped at any item, and bounds itself.
     pub(crate) fn calls(self, commands: u64) -> u64 {
         match self {
             Self::Single => commands,
@@ -62,7 +62,8 @@ impl EnqueueMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) all: Load,
-    /// The part that the queue may reject. Only that fills a short queue, or a stream would keep out all other callers.
+    /// The part that the queue may reject. Only that fills a short queue, or a stream would keep out all
+    /// other callers.
     pub(super) sheddable: Load,
     pub(super) calls: u64,
 }

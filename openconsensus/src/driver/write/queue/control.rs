@@ -124,8 +124,8 @@ impl<C: TypeConfig> WriteQueue<C> {
 }
 
 impl<C: TypeConfig> State<C> {
-    /// Counts a call that has waited from `since` until `now`, if it overlaps the previous abandoned one. Otherwise all
-    /// may be the attempts of one caller, whose timeout says nothing about the others.
+    /// Counts a call that has waited from `since` until `now`, if it overlaps the previous abandoned one.
+    /// Otherwise all may be the attempts of one caller, whose timeout says nothing about the others.
     pub(super) fn count_abandoned(&mut self, since: Instant, now: Instant) {
         if self.abandoned_at.replace(now).is_some_and(|previous| since < previous) {
             self.calls.abandon(1, now.saturating_duration_since(since));

@@ -218,8 +218,8 @@ fn try_write_is_rejected_when_full_or_held() {
     assert!(push_many(&queue, vec![1; 100], EnqueueMode::TryBatch).is_ok());
 }
 
-/// The try-write arrives between the worker's `take` and `take_try_writes`. It must not be rejected as busy while there
-/// is capacity.
+/// The try-write arrives between the worker's `take` and `take_try_writes`. It must not be rejected as busy
+/// while there is capacity.
 #[test]
 fn late_try_write_joins_next_batch() {
     let queue = queue(4);
@@ -234,8 +234,8 @@ fn late_try_write_joins_next_batch() {
     assert_eq!(poll_batch(&mut try_write).unwrap().unwrap().responses, [1]);
 }
 
-/// After earlier callers cancel, a command's slot number can exceed its log index, so one cannot be subtracted from the
-/// other.
+/// After earlier callers cancel, a command's slot number can exceed its log index, so one cannot be
+/// subtracted from the other.
 #[test]
 fn log_index_may_be_below_slot_number() {
     let queue = queue(9);

@@ -1,7 +1,7 @@
 //! Which entries other members still need.
 //!
 //! A member whose next entry is purged needs a whole snapshot, even after a short restart. So a node retains
-//! such entries, within the [limits](super::hold).
+//! such entries, within the [limits](super::retention).
 //!
 //! Only the leader knows who lags, but any voter may lead next. So while a member lags far, the leader
 //! reports to the voters which part of its log it retains, and they retain that part too. For example, node 3
@@ -43,8 +43,8 @@ pub(super) struct Needed<C: TypeConfig> {
     followed: Option<C::NodeId>,
     /// On a leader: `followed` at its election.
     predecessor: Option<C::NodeId>,
-    /// On a leader: the assumed end of the log of any other member that has acknowledged nothing to it. `None` if the
-    /// previous leader has given such members up.
+    /// On a leader: the assumed end of the log of any other member that has acknowledged nothing to it.
+    /// `None` if the previous leader has given such members up.
     assumed_end: Option<Index>,
 }
 
@@ -65,7 +65,7 @@ impl<C: TypeConfig> Needed<C> {
 impl<C: TypeConfig> Engine<C> {
     /// Keeps the recovered log until a leader could report, because it may have been retained before the
     /// restart.
-    pub(in crate::engine) fn hold_recovered_log(&mut self) {
+    pub(in crate::engine) fn retain_recovered_log(&mut self) {
         let purged = self.log().purged().index;
         if purged < self.log().applied().index && self.uses_reports() {
             self.compaction.needed.after = Some(purged);
@@ -110,7 +110,7 @@ impl<C: TypeConfig> Engine<C> {
 
     /// When a node that retains entries must check them again, even without any input. A quiesced leader has
     /// no tick, but its disk may fill meanwhile.
-    pub(super) fn next_hold_review(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_retention_review(&self, now: Instant) -> Option<Instant> {
         if self.as_leader().is_some() && self.is_resting() {
             return Some(now + millis(REVIEW_TIMEOUTS * self.config().election_timeout_ms));
         }
@@ -123,8 +123,8 @@ impl<C: TypeConfig> Engine<C> {
         self.compaction.needed.after.filter(|_| is_following).map(|_| self.compaction.needed.expires)
     }
 
-    /// Returns the index after which the peers that this leader is catching up need entries, and that for all other
-    /// members, or `Index::MAX`. A leader also reports the latter, if that is due.
+    /// Returns the index after which the peers that this leader is catching up need entries, and that for all
+    /// other members, or `Index::MAX`. A leader also reports the latter, if that is due.
     pub(super) fn update_needed(&mut self, now: Instant) -> (Index, Index) {
         if self.needed_until().is_some_and(|until| until <= now) {
             self.compaction.needed.after = None;
@@ -138,18 +138,19 @@ impl<C: TypeConfig> Engine<C> {
             if let ProgressState::Snapshot { pending, .. } = peer.state() {
                 of_live_peers = of_live_peers.min(*pending);
             } else if self.is_live(now, peer) {
-                // A probed peer's match index may still be 0. That retains the whole log, of which the peer may need any
-                // entry.
+                // A probed peer's match index may still be 0. That retains the whole log, of which the peer
+                // may need any entry.
                 of_live_peers = of_live_peers.min(peer.matched());
             } else if !self.is_witness() && !self.log().membership().is_witness(*id) {
-                // A snapshot for a witness costs nothing, and a witness retains all that its disk must fit anyway.
+                // A snapshot for a witness costs nothing, and a witness retains all that its disk must fit
+                // anyway.
                 let end = self.needed_by_absent(now, *id, peer);
                 of_absent = of_absent.min(end.unwrap_or(Index::MAX));
                 has_given_up |= end.is_none();
             }
         }
         let of_all = of_live_peers.min(of_absent).max(self.log().purged().index);
-        self.report_needed(now, of_all, has_given_up && 0 < self.hold_limits().spare);
+        self.report_needed(now, of_all, has_given_up && 0 < self.retention_limits().spare);
         (of_live_peers, of_all)
     }
 
@@ -189,8 +190,8 @@ impl<C: TypeConfig> Engine<C> {
         };
         let by_size = self.log().sizes().start_of(self.state_bytes(end), snapshot);
         let by_entries = snapshot.saturating_sub(self.config().tuning.log_hold_entries_max);
-        let wanted = self.unretained();
-        let by_space = self.hold_bound(now, wanted, self.hold_limits().spare);
+        let wanted = self.unkept();
+        let by_space = self.retention_bound(now, wanted, self.retention_limits().spare);
         let oldest = by_size.max(by_entries).max(by_space).min(wanted).max(self.log().purged().index);
         // No entry is of use to a peer that will need a snapshot.
         (oldest <= end).then_some(end)
@@ -218,8 +219,8 @@ impl<C: TypeConfig> Engine<C> {
         by_size.max(applied.saturating_sub(self.config().log_keep_entries / 2))
     }
 
-    /// Reports `needed` while the voters might purge beyond it, and then withdraws it. Each voter gets at most one
-    /// such message per heartbeat interval, also if a peer's lag hovers at the threshold.
+    /// Reports `needed` while the voters might purge beyond it, and then withdraws it. Each voter gets at
+    /// most one such message per heartbeat interval, also if a peer's lag hovers at the threshold.
     fn report_needed(&mut self, now: Instant, needed: Index, has_given_up: bool) {
         let applied = self.log().applied().index;
         let is_at_risk = needed < applied && self.uses_reports() && needed < self.oldest_unreported();
@@ -227,7 +228,8 @@ impl<C: TypeConfig> Engine<C> {
             (&self.compaction.needed, millis(REPORT_TIMEOUTS / 2 * self.config().election_timeout_ms));
         let repeats_withdrawal =
             has_given_up && self.uses_reports() && state.withdrawn_until < now + half_life;
-        // A quiesced leader that has purged the entries has no timer left, at which it could withdraw its report.
+        // A quiesced leader that has purged the entries has no timer left, at which it could withdraw its
+        // report.
         let has_just_given_up = has_given_up && !is_at_risk && state.after.is_some() && self.is_resting();
         let is_early = now < state.next_report && !has_just_given_up;
         if is_early || !is_at_risk && state.after.is_none() && !repeats_withdrawal {

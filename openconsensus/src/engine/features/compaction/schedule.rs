@@ -7,9 +7,9 @@ use crate::engine::timer::{Rng, Timer};
 use crate::engine::{Engine, millis};
 use crate::types::{Index, TypeConfig};
 
-/// Encoding a state can take far longer than appending as many bytes, so that a node under heavy load would build
-/// most of the time. After a build of 2 s, a proportional snapshot therefore waits for this many times 2 s, or for a
-/// log of this many times its size, as far as the disk has spare space.
+/// Encoding a state can take far longer than appending as many bytes, so that a node under heavy load would
+/// build most of the time. After a build of 2 s, a proportional snapshot therefore waits for this many times
+/// 2 s, or for a log of this many times its size, as far as the disk has spare space.
 pub(super) const PAUSE_FACTOR: u32 = 6;
 
 /// How often a node flushes a state whose flush is cheap. A longer interval would only lengthen its log.
@@ -42,23 +42,23 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Purges the entries that are no longer needed, and removes or builds a snapshot if that is due.
     pub(in crate::engine) fn compact(&mut self, now: Instant) {
-        let holds_entries = self.purge(now);
+        let retains_entries = self.purge(now);
         let expires = self.remove_expired_snapshot(now);
         self.compaction.next_work = Threshold::NEVER;
-        self.compaction.hold.is_limit_in_use = holds_entries || self.snapshots().building.is_some();
+        self.compaction.retention.is_limit_in_use = retains_entries || self.snapshots().building.is_some();
         let due = self.schedule_build(now);
         if self.takes_build_turn(now, due.is_some_and(|due| due <= now)) {
             self.start_build(now);
             self.timers.stop(Timer::Snapshot);
         } else {
-            let review = if holds_entries { self.next_hold_review(now) } else { None };
+            let review = if retains_entries { self.next_retention_review(now) } else { None };
             let due = due.filter(|due| now < *due);
             self.timers.set_or_stop(Timer::Snapshot, due.into_iter().chain(expires).chain(review).min());
         }
         let purged = self.log().purged().index;
         let is_expiring = self.snapshots().is_expiring(purged);
         // Any acknowledgement or completed write may end these.
-        if holds_entries || is_expiring && expires.is_none() || self.has_only_log() {
+        if retains_entries || is_expiring && expires.is_none() || self.has_only_log() {
             self.compaction.next_work = Threshold::REACHED;
         }
     }
@@ -88,10 +88,10 @@ impl<C: TypeConfig> Engine<C> {
         let trigger = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| jittered(limit).max(1));
         // The size that the entries must also have, once a trigger has fired.
         let bytes_min = match config.snapshot_policy {
-            // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the disk lacks
-            // room for them. The cost of a flush does not grow with the state.
+            // A snapshot then costs no more than the writes since the previous one (thesis 5.1.2), unless the
+            // disk lacks room for them. The cost of a flush does not grow with the state.
             SnapshotPolicy::Proportional if !snapshots.is_on_demand() => {
-                jittered(snapshots.size_bytes.min(self.hold_limits().required))
+                jittered(snapshots.size_bytes.min(self.retention_limits().required))
             }
             SnapshotPolicy::Proportional | SnapshotPolicy::Fixed => 0,
         };
@@ -111,7 +111,7 @@ impl<C: TypeConfig> Engine<C> {
         let pause_end = snapshots.since + PAUSE_FACTOR * snapshots.latest_build;
         let pauses = next_bytes <= bytes && now < pause_end;
         if pauses {
-            let spare = self.hold_limits().spare.min(self.compaction.log_bytes_max);
+            let spare = self.retention_limits().spare.min(self.compaction.log_bytes_max);
             next_bytes = bytes_min.saturating_mul(PAUSE_FACTOR.into()).min(spare);
         }
         let log_bytes = sizes.between(purged, last).saturating_add(next_bytes);
@@ -120,7 +120,7 @@ impl<C: TypeConfig> Engine<C> {
         if last < self.compaction.released && is_automatic {
             next_index = next_index.min(self.compaction.released);
         }
-        self.compaction.hold.is_limit_in_use |= has_fired;
+        self.compaction.retention.is_limit_in_use |= has_fired;
         // If the log is purged beyond any readable snapshot, a new peer could not catch up.
         if next_bytes <= bytes || next_index <= applied || last < purged {
             return Some(now);
@@ -138,8 +138,8 @@ mod tests {
     use crate::testing::U64;
     use crate::{AppliedState, ApplyBatch, ClusterId, SnapshotMeta};
 
-    /// Makes 1,000 writes on a single voter, one in each millisecond without a build. Returns the number of snapshots,
-    /// and of writes that leave work once applied.
+    /// Makes 1,000 writes on a single voter, one in each millisecond without a build. Returns the number of
+    /// snapshots, and of writes that leave work once applied.
     fn run(config: Config, state_bytes: Option<u64>, build_time: std::time::Duration) -> (u64, u64) {
         let (mut now, request) = (Instant::now(), RequestId(0));
         let mut engine = Engine::<U64>::new(config.validate().unwrap(), Recovered::fresh(1), now).unwrap();

@@ -33,10 +33,11 @@ impl<C: TypeConfig> Engine<C> {
     /// The part of the log that [`release_log`](Self::release_log) could release. The retained log has its
     /// own limit.
     pub(crate) fn releasable_bytes(&self) -> u64 {
-        self.log().sizes().between(self.unretained().max(self.compaction.released), self.log().last().index)
+        self.log().sizes().between(self.unkept().max(self.compaction.released), self.log().last().index)
     }
 
-    /// What the next automatic snapshot will write, as far as the latest one shows. A flush counts as nothing.
+    /// What the next automatic snapshot will write, as far as the latest one shows. A flush counts as
+    /// nothing.
     pub(crate) fn build_cost_bytes(&self) -> u64 {
         if self.snapshots().is_on_demand() { 0 } else { self.snapshots().size_bytes }
     }
@@ -88,14 +89,14 @@ impl<C: TypeConfig> Engine<C> {
         matches!(self.compaction.build_turn, BuildTurn::Always | BuildTurn::Granted)
     }
 
-    /// Whether the next build goes before those that only compact a log: a new peer waits for it, or no other snapshot can catch
-    /// a peer up.
+    /// Whether the next build goes before those that only compact a log: a new peer waits for it, or no other
+    /// snapshot can catch a peer up.
     pub(crate) fn peer_awaits_build(&self, now: Instant) -> bool {
         self.lacks_first_snapshot(now) || self.snapshots().last.index < self.log().purged().index
     }
 
-    /// Whether a build that `is_due` may begin. Otherwise it asks for a turn, as it does for an empty peer. A flush needs none,
-    /// because the groups of one database share it.
+    /// Whether a build that `is_due` may begin. Otherwise it asks for a turn, as it does for an empty peer. A
+    /// flush needs none, because the groups of one database share it.
     pub(super) fn takes_build_turn(&mut self, now: Instant, is_due: bool) -> bool {
         if self.compaction.build_turn == BuildTurn::Always {
             return is_due;

@@ -11,8 +11,8 @@ use super::Threshold;
 const KEEP_DIVISOR: u64 = 3;
 
 impl<C: TypeConfig> Engine<C> {
-    /// Limits the sum of the two settings, from the next write on. A witness ignores that: the entries that it retains may be
-    /// the only copy, and its leader reckons with the configured size.
+    /// Limits the sum of the two settings, from the next write on. A witness ignores that: the entries that
+    /// it retains may be the only copy, and its leader reckons with the configured size.
     pub(crate) fn limit_log_bytes(&mut self, bytes_max: u64) {
         let before = self.interval_bytes();
         self.compaction.log_bytes_max = if self.is_witness() { u64::MAX } else { bytes_max };

@@ -22,12 +22,12 @@ const DOUBLINGS_MAX: u32 = 6;
 /// A node leads again *soon* if it is elected within this many times the wait that preceded its resignation.
 const RETURN_FACTOR: u32 = 8;
 
-/// The back-off ends once a leader has had no trouble for this many stall timeouts. It would otherwise prolong an
-/// unrelated fault, months later.
+/// The back-off ends once a leader has had no trouble for this many stall timeouts. It would otherwise
+/// prolong an unrelated fault, months later.
 const CALM_TIMEOUTS: u32 = 4;
 
-/// For how many maximum election timeouts a node reports [`CommitSlow`](crate::HealthFault::CommitSlow). That covers
-/// the election of its successor.
+/// For how many maximum election timeouts a node reports [`CommitSlow`](crate::HealthFault::CommitSlow). That
+/// covers the election of its successor.
 const COMMIT_SLOW_TIMEOUTS: u64 = 10;
 
 /// The latest time that this node gave up leadership to a voter that might do no better.

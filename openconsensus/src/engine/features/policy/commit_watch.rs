@@ -13,14 +13,16 @@ use crate::types::{Index, TypeConfig};
 use super::decision::{Trouble, after_witness};
 use super::{NodeView, Policy};
 
-/// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count as a delay.
+/// The slowest assumed transfer rate, about 1 MiB/s. The time that entries take at this rate does not count
+/// as a delay.
 const SLOWEST_BYTES_PER_MS: u64 = 1 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct CommitWatch {
     /// The index that is durable on a quorum and in the required zones. Clients wait for it.
     matched: Mark,
-    /// The index that [counts as replicated](Policy::reached). This leader is to blame if it does not advance.
+    /// The index that [counts as replicated](Policy::reached). This leader is to blame if it does not
+    /// advance.
     reached: Mark,
     is_stalled: bool,
     /// The time of the latest tick. A quiesced leader may have made progress since.
@@ -71,7 +73,8 @@ fn transfer_time(bytes: u64) -> Duration {
 }
 
 impl CommitWatch {
-    /// The index that is durable on a quorum and in the required zones, if pending entries have not advanced it for the stall timeout.
+    /// The index that is durable on a quorum and in the required zones, if pending entries have not advanced
+    /// it for the stall timeout.
     #[inline]
     pub(super) fn stalled_at(&self) -> Option<Index> {
         self.is_stalled.then_some(self.matched.index)
@@ -113,7 +116,8 @@ impl<C: TypeConfig> Policy<C> {
         let membership = node.log.membership();
         let is_awaited = |id| view.leader.peers.get(&id).is_some_and(Progress::awaits_snapshot);
         let is_advanced = |id| view.leader.peers.get(&id).is_none_or(|peer| matched < peer.matched());
-        // Another leader would wait too: for zones that are down or sick, or for a snapshot that every quorum needs.
+        // Another leader would wait too: for zones that are down or sick, or for a snapshot that every quorum
+        // needs.
         let is_excused = !membership.spans_commit_zones(|id| view.serves_zone(id, matched))
             || membership.all_voters().any(is_awaited)
                 && membership.is_quorum(|id| is_awaited(id) || is_advanced(id))

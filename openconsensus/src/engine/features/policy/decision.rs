@@ -1,4 +1,5 @@
-//! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one decision.
+//! Who should lead: a pure function from a leader's troubles and the conditions of its voters to one
+//! decision.
 //!
 //! A leader gives up leadership only to a voter that may do better. If it sees none, it may itself be
 //! partitioned: for example, only its own link to a required zone is down. It then invites the voters that it
@@ -19,8 +20,8 @@ use super::trial_election::Purpose;
 pub(super) enum Trouble {
     NoQuorum,
     DiskStalled,
-    /// The commit index does not advance or, on a witness, no full voter catches up in time. `is_stalled` means that no
-    /// further entry reaches a quorum.
+    /// The commit index does not advance or, on a witness, no full voter catches up in time. `is_stalled`
+    /// means that no further entry reaches a quorum.
     CommitLate {
         is_stalled: bool,
     },
@@ -208,7 +209,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 )
                 .unwrap_or_else(|| self.make_way(trouble, is_better))
             }
-            // Only the application knows which of the voters that respond have moved too, so it transfers to them itself.
+            // Only the application knows which of the voters that respond have moved too, so it transfers to
+            // them itself.
             Trouble::Moved => self.make_way(trouble, |_| false),
             Trouble::ZonesCutOff => self.accept_claim(trouble).unwrap_or_else(|| {
                 let could_lead = |peer: &PeerStatus| !peer.is_witness && peer.is_log_current();
@@ -225,8 +227,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         }
     }
 
-    /// Any full voter that serves clients does better, even one whose disk is full. One that has declined a transfer
-    /// may still campaign once there is no leader.
+    /// Any full voter that serves clients does better, even one whose disk is full. One that has declined a
+    /// transfer may still campaign once there is no leader.
     fn replace_diverged_leader(&self) -> Decision<I> {
         let is_better = |peer: &PeerStatus| peer.is_prompt() && !peer.has_diverged();
         let voters = ranked(self.voters, |_, peer| {
@@ -239,7 +241,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
             .unwrap_or_else(|| self.make_way(Trouble::Diverged, is_better))
     }
 
-    /// Whether `voter` reports no failed or stalled build, and has the entries to lead or can get them from a witness.
+    /// Whether `voter` reports no failed or stalled build, and has the entries to lead or can get them from a
+    /// witness.
     fn may_build(&self, voter: &PeerStatus) -> bool {
         !matches!(voter.reported_fault(), Some(HealthFault::SnapshotFailing | HealthFault::SnapshotStalled))
             && (!voter.needs_snapshot() || self.voters.iter().any(|(_, peer)| peer.has_entries_for(voter)))
@@ -284,8 +287,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         }
     }
 
-    /// Gives up leadership if a full voter may be `better` than the leader, and a witness or a lagging voter shows that the
-    /// others could elect it.
+    /// Gives up leadership if a full voter may be `better` than the leader, and a witness or a lagging voter
+    /// shows that the others could elect it.
     fn make_way(&self, trouble: Trouble, better: impl Fn(&PeerStatus) -> bool) -> Decision<I> {
         // A silent voter might respond to another leader.
         let may_be_better =
@@ -293,7 +296,8 @@ impl<I: Copy + Ord> Situation<'_, I> {
         if !self.voters.iter().any(|(_, peer)| !peer.is_witness && may_be_better(peer)) {
             return Decision::Stay;
         }
-        // With a full disk the leader appends nothing, so no late commit shows that its links carry no entries.
+        // With a full disk the leader appends nothing, so no late commit shows that its links carry no
+        // entries.
         let may_get_no_entries = |peer: &PeerStatus| {
             trouble == Trouble::DiskFull && !matches!(peer.lag, Lag::None | Lag::Snapshot)
         };
@@ -304,9 +308,9 @@ impl<I: Copy + Ord> Situation<'_, I> {
             .unwrap_or_else(|| self.invite(|peer| is_invited(peer).then_some(Purpose::ShowQuorum)))
     }
 
-    /// Whether a silent witness has the entries that `voter` lacks, and no full voter is up to date. The witness may
-    /// miss its invitation, but `voter` can show the same quorum. In other cases, a step-down would abort its snapshot
-    /// in vain.
+    /// Whether a silent witness has the entries that `voter` lacks, and no full voter is up to date. The
+    /// witness may miss its invitation, but `voter` can show the same quorum. In other cases, a step-down
+    /// would abort its snapshot in vain.
     fn needs_silent_witness(&self, voter: &PeerStatus) -> bool {
         let mut peers = self.voters.iter().map(|(_, peer)| peer);
         peers.clone().all(|peer| peer.is_witness || !peer.can_acknowledge())

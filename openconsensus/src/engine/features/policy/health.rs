@@ -30,7 +30,8 @@ use crate::types::{LogId, TypeConfig};
 
 use super::{ApplyDelay, NodeView, Policy};
 
-/// During a catch-up, a call of `apply` may take one stall timeout for this many entries. Load control sizes all other calls.
+/// During a catch-up, a call of `apply` may take one stall timeout for this many entries. Load control sizes
+/// all other calls.
 const ENTRIES_PER_STALL_TIMEOUT: u64 = 32;
 
 impl<C: TypeConfig> Policy<C> {
@@ -106,7 +107,8 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Begins or ends this node's catch-up, given the leader's `commit`. That is current only if it has the leader's term.
+    /// Begins or ends this node's catch-up, given the leader's `commit`. That is current only if it has the
+    /// leader's term.
     pub(in crate::engine) fn note_commit(&mut self, node: &NodeView<'_, C>, commit: LogId) {
         let (now, applied) = (node.now, node.log.applied().index);
         if node.snapshots.installing.is_some() {
@@ -132,8 +134,8 @@ impl<C: TypeConfig> Policy<C> {
         self.expects_backlog_until = node.now + millis(node.config.election_timeout_ms_max());
     }
 
-    /// Records whether a call of `current_snapshot` for a peer occupies the state machine. A successor would make the same call, so a delay
-    /// that is mostly due to it does not count against this node.
+    /// Records whether a call of `current_snapshot` for a peer occupies the state machine. A successor would
+    /// make the same call, so a delay that is mostly due to it does not count against this node.
     pub(in crate::engine) fn note_opening(&mut self, now: Instant, is_opening: bool) {
         let ended = std::mem::replace(&mut self.opening_since, is_opening.then_some(now));
         if ended.is_some_and(|since| self.apply_delay.current(now) < 2 * (now - since)) {
@@ -154,7 +156,8 @@ impl<C: TypeConfig> Policy<C> {
         if committed <= applied && self.apply_delay.backlog().is_none() {
             return;
         }
-        // An installation or an unsaved term keeps entries from the state machine, which is no stall of its own.
+        // An installation or an unsaved term keeps entries from the state machine, which is no stall of its
+        // own.
         let stable = if withholds_entries { log.dispatched() } else { log.stable() };
         self.apply_delay.observe(now, config.stall_timeout(), applied, committed, stable);
     }

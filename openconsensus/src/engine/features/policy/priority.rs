@@ -137,8 +137,9 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Handles the request of a voter that has passed its probation. A rejection needs no response: the voter asks
-    /// again after another probation. `may_change` says whether this leader could start a membership change.
+    /// Handles the request of a voter that has passed its probation. A rejection needs no response: the voter
+    /// asks again after another probation. `may_change` says whether this leader could start a membership
+    /// change.
     pub(in crate::engine) fn on_priority_request(
         &mut self,
         node: &NodeView<'_, C>,

@@ -1,4 +1,5 @@
-//! Connects the [leadership policy](crate::engine::features::policy) to Raft: shows it the node, and has its actions executed.
+//! Connects the [leadership policy](crate::engine::features::policy) to Raft: shows it the node, and has its
+//! actions executed.
 
 use std::time::Instant;
 
@@ -43,7 +44,8 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    /// [`DiskStalled`](HealthFault::DiskStalled) or [`ApplyStalled`](HealthFault::ApplyStalled), if a call of this node's own stores is.
+    /// [`DiskStalled`](HealthFault::DiskStalled) or [`ApplyStalled`](HealthFault::ApplyStalled), if a call of
+    /// this node's own stores is.
     #[inline]
     pub(crate) fn stall(&self, now: Instant) -> Option<HealthFault> {
         if self.is_disk_stalled(now) {
@@ -54,7 +56,8 @@ impl<C: TypeConfig> Engine<C> {
         is_late.then(|| self.delay_fault(now)).flatten().filter(|fault| *fault == HealthFault::ApplyStalled)
     }
 
-    /// Whether committed entries have waited an election timeout for this node's stores, or it installs a snapshot.
+    /// Whether committed entries have waited an election timeout for this node's stores, or it installs a
+    /// snapshot.
     #[inline]
     pub(crate) fn has_backlog(&self, now: Instant) -> bool {
         let backlog = self.policy.apply_delay().backlog();
@@ -76,7 +79,8 @@ impl<C: TypeConfig> Engine<C> {
         self.policy.host_fault
     }
 
-    /// Sets the stall that this node shares with all others of its host. It reports that as its own, and declines transfers.
+    /// Sets the stall that this node shares with all others of its host. It reports that as its own, and
+    /// declines transfers.
     #[cold]
     pub(crate) fn set_host_fault(&mut self, now: Instant, fault: Option<HealthFault>) {
         self.policy.host_fault = fault;
@@ -109,7 +113,8 @@ impl<C: TypeConfig> Engine<C> {
         self.policy.delay_fault(&self.node_view(now))
     }
 
-    /// The policy's measurements at each tick of a leader. Entries up to `matched` have enough replicas to commit.
+    /// The policy's measurements at each tick of a leader. Entries up to `matched` have enough replicas to
+    /// commit.
     pub(in crate::engine) fn tick_policy(&mut self, now: Instant, matched: Index) {
         self.note_commit(now, self.known_commit());
         let (policy, node) = self.lend_policy(now);
@@ -174,8 +179,8 @@ impl<C: TypeConfig> Engine<C> {
     /// log is at the limit, it would accept no entries from the new leader, and so must not count towards a
     /// quorum or zone. A leader never pauses appends.
     ///
-    /// A witness looks for a full voter to lead, so a node that has moved ignores it too. Two such nodes would otherwise
-    /// pass leadership to each other.
+    /// A witness looks for a full voter to lead, so a node that has moved ignores it too. Two such nodes
+    /// would otherwise pass leadership to each other.
     #[cold]
     pub(in crate::engine) fn ignores_trial(&mut self, now: Instant, claimant: C::NodeId) -> bool {
         self.is_disk_stalled(now)
@@ -195,8 +200,9 @@ impl<C: TypeConfig> Engine<C> {
         self.execute(now, action);
     }
 
-    /// Handles a heartbeat response after this node has stepped down. Its heartbeats are still arriving, as over a
-    /// congested uplink, and restart the followers' election timers. To campaign last, it must restart its own too.
+    /// Handles a heartbeat response after this node has stepped down. Its heartbeats are still arriving, as
+    /// over a congested uplink, and restart the followers' election timers. To campaign last, it must restart
+    /// its own too.
     pub(in crate::engine) fn on_late_heartbeat_response(&mut self, now: Instant) {
         if self.leader().is_none() && self.role() != RoleName::Candidate {
             self.execute(now, Some(Action::StepDown { successor: None }));

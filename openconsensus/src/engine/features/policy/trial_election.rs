@@ -25,8 +25,8 @@ pub(super) enum Purpose {
     Priority,
     /// The leader has invited it to take over.
     Lead,
-    /// The leader has invited it to show that the other voters, with a full one among them, could elect a successor. It is a
-    /// witness or lags, so it cannot simply take over.
+    /// The leader has invited it to show that the other voters, with a full one among them, could elect a
+    /// successor. It is a witness or lags, so it cannot simply take over.
     ShowQuorum,
 }
 
@@ -78,9 +78,9 @@ impl<C: TypeConfig> Policy<C> {
         }
     }
 
-    /// Counts a response, without adopting a later term, which would depose a working leader. A sender in a later term would
-    /// reject the first vote request, so a trial for priority ignores it. An invited trial counts it, or a stuck leader
-    /// that cannot hear that sender would stay for good.
+    /// Counts a response, without adopting a later term, which would depose a working leader. A sender in a
+    /// later term would reject the first vote request, so a trial for priority ignores it. An invited trial
+    /// counts it, or a stuck leader that cannot hear that sender would stay for good.
     pub(in crate::engine) fn on_trial_response(
         &mut self,
         node: &NodeView<'_, C>,

@@ -12,7 +12,8 @@ use super::{Action, NodeView, Policy};
 /// The time between two invitations, in maximum election timeouts.
 const INVITATION_TIMEOUTS: u64 = 2;
 
-/// For how many stall timeouts a leader passes over a voter that has declined. The cause may last, and each attempt holds writes.
+/// For how many stall timeouts a leader passes over a voter that has declined. The cause may last, and each
+/// attempt holds writes.
 const DECLINE_TIMEOUTS: u32 = 6;
 
 impl<C: TypeConfig> Policy<C> {
@@ -45,8 +46,8 @@ impl<C: TypeConfig> Policy<C> {
         self.decide(node, &[Trouble::Outranked], Some(claimant))
     }
 
-    /// Records that `voter` has declined a transfer that this policy began. A witness serves no clients, so it keeps
-    /// trying.
+    /// Records that `voter` has declined a transfer that this policy began. A witness serves no clients, so
+    /// it keeps trying.
     pub(in crate::engine) fn on_transfer_declined(&mut self, node: &NodeView<'_, C>, voter: C::NodeId) {
         if let Some(tenure) = self.tenure.as_mut().filter(|_| !node.is_witness) {
             tenure.declined.retain(|_, until| node.now < *until);
@@ -75,8 +76,8 @@ impl<C: TypeConfig> Policy<C> {
         troubles.into_iter().flatten().collect()
     }
 
-    /// A leader stays until a delay exceeds its tolerance. One that still commits also stays if the others are as slow,
-    /// or could not elect a successor.
+    /// A leader stays until a delay exceeds its tolerance. One that still commits also stays if the others
+    /// are as slow, or could not elect a successor.
     fn tolerates(&self, node: &NodeView<'_, C>, trouble: Trouble) -> bool {
         let tolerance = self.tolerance(node);
         match trouble {
@@ -109,7 +110,8 @@ impl<C: TypeConfig> Policy<C> {
         built_at.is_some_and(|at| node.now < at + node.config.stall_timeout())
     }
 
-    /// Whether a stall of this leader's host may be due to a snapshot for a peer. A successor would stall its own host with the same call.
+    /// Whether a stall of this leader's host may be due to a snapshot for a peer. A successor would stall its
+    /// own host with the same call.
     pub(super) fn prepares_snapshot(&self, node: &NodeView<'_, C>) -> bool {
         let is_opening =
             self.opening_since.is_some_and(|since| node.now < since + self.slowness_tolerance(node));

@@ -1,12 +1,12 @@
-//! The remaining duties of an idle leader. One predicate decides both whether it may quiesce and which timer it needs
-//! while quiesced.
+//! The remaining duties of an idle leader. One predicate decides both whether it may quiesce and which timer
+//! it needs while quiesced.
 //!
-//! A quiesced leader handles no failure itself, except that it probes for lost appends. It wakes when its work is
-//! overdue.
+//! A quiesced leader handles no failure itself, except that it probes for lost appends. It wakes when its
+//! work is overdue.
 //!
 //! It has no periodic tick, so nothing else would retry a lost message. For example, it commits a write, its
-//! `Commit` message is lost, and a follower never applies that write. So every step asserts that the timer for
-//! the most urgent duty is set:
+//! `Commit` message is lost, and a follower never applies that write. So every step asserts that the timer
+//! for the most urgent duty is set:
 //!
 //! * `Work`: after a heartbeat interval, the leader probes for lost appends. It wakes the group if a read has
 //!   waited one interval, or a follower has not acknowledged for one election timeout.

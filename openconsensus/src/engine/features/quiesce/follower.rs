@@ -7,8 +7,8 @@ use crate::engine::{Rng, millis};
 
 use super::Quiescence;
 
-/// A quiesced follower wakes after one to two times this long. That is a backstop for drivers that monitor only whole hosts, and so miss
-/// a failed leader on a live host until the next request.
+/// A quiesced follower wakes after one to two times this long. That is a backstop for drivers that monitor
+/// only whole hosts, and so miss a failed leader on a live host until the next request.
 const BACKSTOP_MS: u64 = 600_000;
 
 /// The state of a follower that has received a quiesce request.
@@ -41,7 +41,8 @@ impl Quiescence {
         Some(probation_end.map_or(backstop, |end| end.min(backstop)))
     }
 
-    /// Wakes a follower that has waited for its leader `since` then. Returns when its election timeout starts.
+    /// Wakes a follower that has waited for its leader `since` then. Returns when its election timeout
+    /// starts.
     #[must_use]
     pub(in crate::engine) fn wake_follower(
         &mut self,
@@ -51,7 +52,8 @@ impl Quiescence {
         is_local: bool,
     ) -> Instant {
         if !is_local {
-            // The peer may be campaigning. If this node's timer expired at once, the two could split the votes.
+            // The peer may be campaigning. If this node's timer expired at once, the two could split the
+            // votes.
             let head_start = config.heartbeat_interval_ms();
             let elapsed_max = millis(config.election_timeout_ms.saturating_sub(head_start));
             since += now.saturating_duration_since(since).saturating_sub(elapsed_max);

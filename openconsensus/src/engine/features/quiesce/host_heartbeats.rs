@@ -10,10 +10,12 @@ use crate::engine::Input;
 
 /// The failure detector between hosts, on which quiesced nodes rely. A Multi-Raft driver keeps one per host:
 ///
-/// * When a node quiesces, call [`rests`](Self::rests) for each peer in [`Engine::relies_on`](crate::engine::Engine::relies_on). Before each step of that node, step
-///   with [`Input::LeaderHostHeartbeat`] and the time from [`heard`](Self::heard). When it wakes, call [`wakes`](Self::wakes).
-/// * At each heartbeat interval, call [`tick`](Self::tick). Send the returned hosts a heartbeat with a random id of this run, and wake
-///   the returned nodes.
+/// * When a node quiesces, call [`rests`](Self::rests) for each peer in
+///   [`Engine::relies_on`](crate::engine::Engine::relies_on). Before each step of that node, step with
+///   [`Input::LeaderHostHeartbeat`] and the time from [`heard`](Self::heard). When it wakes, call
+///   [`wakes`](Self::wakes).
+/// * At each heartbeat interval, call [`tick`](Self::tick). Send the returned hosts a heartbeat with a random
+///   id of this run, and wake the returned nodes.
 /// * When a host heartbeat arrives, call [`receive`](Self::receive) and wake the returned nodes.
 ///
 /// A host then sends one message per interval to each other host, however many groups they share.
@@ -46,7 +48,8 @@ pub struct Tick<C: TypeConfig> {
     pub silent: Vec<Silent<C>>,
 }
 
-/// A host on which a quiesced node relies is unreachable or has restarted. Step the node with [`Input::HostSilent`].
+/// A host on which a quiesced node relies is unreachable or has restarted. Step the node with
+/// [`Input::HostSilent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(alias = "HostUnreachable")]
 pub struct Silent<C: TypeConfig> {
@@ -59,7 +62,8 @@ pub struct Silent<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> HostHeartbeats<C> {
-    /// A detector that considers a host dead after `timeout` without a heartbeat. Use the minimum election timeout.
+    /// A detector that considers a host dead after `timeout` without a heartbeat. Use the minimum election
+    /// timeout.
     pub fn new(timeout: Duration, now: Instant) -> Self {
         Self { timeout, ticked_at: now, hosts: BTreeMap::new() }
     }
@@ -96,10 +100,11 @@ impl<C: TypeConfig> HostHeartbeats<C> {
         Vec::new()
     }
 
-    /// Detects unresponsive hosts, and lists the heartbeats to send. Call it at least three times per timeout.
+    /// Detects unresponsive hosts, and lists the heartbeats to send. Call it at least three times per
+    /// timeout.
     pub fn tick(&mut self, now: Instant) -> Tick<C> {
-        // If this host itself was paused, its peers may have elected other leaders meanwhile. The heartbeats that
-        // queued up in its sockets would hide that.
+        // If this host itself was paused, its peers may have elected other leaders meanwhile. The heartbeats
+        // that queued up in its sockets would hide that.
         let timeout = self.timeout;
         let has_expired = |since: Instant| timeout <= now.saturating_duration_since(since);
         let was_paused = has_expired(self.ticked_at);
@@ -183,8 +188,8 @@ mod tests {
         assert_eq!(groups(&beats.receive(at(30), 2, 6)), [7, 8]);
     }
 
-    /// While a process is paused for a second, its peers elect other leaders and their heartbeats queue up in its
-    /// sockets. If it took those for fresh, its nodes would stay quiesced as stale leaders.
+    /// While a process is paused for a second, its peers elect other leaders and their heartbeats queue up in
+    /// its sockets. If it took those for fresh, its nodes would stay quiesced as stale leaders.
     #[test]
     fn paused_host_wakes_all_its_nodes() {
         let mut beats = beats();

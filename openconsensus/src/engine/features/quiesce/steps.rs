@@ -1,7 +1,8 @@
-//! Connects [quiescence](crate::engine::features::quiesce) to Raft: shows it the node, and sets the timers that it asks for.
+//! Connects [quiescence](crate::engine::features::quiesce) to Raft: shows it the node, and sets the timers
+//! that it asks for.
 //!
-//! A quiesce request and its acceptance are a heartbeat and its response. They commit entries and confirm reads, so their
-//! handlers are beside those of heartbeats.
+//! A quiesce request and its acceptance are a heartbeat and its response. They commit entries and confirm
+//! reads, so their handlers are beside those of heartbeats.
 
 mod follower;
 mod leader;
@@ -105,7 +106,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 
     /// Whether the log is not entirely committed and durable, a request or installation is pending, a leader
-    /// wants to transfer leadership, a follower has yet to ask for log time, or an operator has paused elections or heartbeats.
+    /// wants to transfer leadership, a follower has yet to ask for log time, or an operator has paused
+    /// elections or heartbeats.
     fn has_local_work(&self) -> bool {
         self.log().committed() < self.log().last().index
             || !self.writes().is_done(self.writes().of_all(self.log()))

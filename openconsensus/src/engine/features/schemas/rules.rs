@@ -1,4 +1,5 @@
-//! The schema checks for commands and members. The leader enforces them; handles check early, and appliers check last.
+//! The schema checks for commands and members. The leader enforces them; handles check early, and appliers
+//! check last.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -74,7 +75,8 @@ pub(crate) fn check_apply<C: TypeConfig>(entries: &Entries<C>, version: u32) -> 
     Ok(())
 }
 
-/// Why a node stops after `error` occurred while it was `doing` something with the snapshot that ends at `last`.
+/// Why a node stops after `error` occurred while it was `doing` something with the snapshot that ends at
+/// `last`.
 pub(crate) fn snapshot_failure(last: LogId, error: &io::Error, doing: &'static str) -> Fatal {
     // The operating system uses the same kind for calls that a file system lacks.
     Fatal::StateMachine(if error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none() {

@@ -1,7 +1,7 @@
 //! Leadership transfer (thesis 3.10).
 //!
-//! The leader holds new writes, waits until the target has its whole log, and sends it `TimeoutNow`. The target then
-//! campaigns at once. [`Transfer`] is the leader's state for this.
+//! The leader holds new writes, waits until the target has its whole log, and sends it `TimeoutNow`. The
+//! target then campaigns at once. [`Transfer`] is the leader's state for this.
 //!
 //! The leader's side is here. The other nodes hold their writes after a [`notice`], and the outcome is
 //! [awaited](crate::engine::features::awaited_transfer).
@@ -72,7 +72,8 @@ fingerprint! { Transfer<C> {
 fingerprint!(RejectedTransfer<C> { value: transfer; part: rejection });
 
 impl<C: TypeConfig> Leader<C> {
-    /// Handles a forwarded request. The peer retransmits it until the outcome is known, so this is idempotent.
+    /// Handles a forwarded request. The peer retransmits it until the outcome is known, so this is
+    /// idempotent.
     pub(in crate::engine::protocol) fn on_transfer_request(
         &mut self,
         cx: &mut Context<'_, C>,
@@ -95,10 +96,12 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Starts a transfer, or rejects it if it could not succeed. Without a `target` it tries the voters from best to worst.
+    /// Starts a transfer, or rejects it if it could not succeed. Without a `target` it tries the voters from
+    /// best to worst.
     ///
-    /// A request for another target replaces the transfer in progress, and a request that names the leader itself cancels it. That is
-    /// safe after `TimeoutNow` too: the first target holds an ordinary election, and the lease stays revoked.
+    /// A request for another target replaces the transfer in progress, and a request that names the leader
+    /// itself cancels it. That is safe after `TimeoutNow` too: the first target holds an ordinary election,
+    /// and the lease stays revoked.
     pub(in crate::engine::protocol) fn request_transfer(
         &mut self,
         cx: &mut Context<'_, C>,
@@ -208,7 +211,8 @@ impl<C: TypeConfig> Leader<C> {
         cx.counters.transfers_begun += 1;
     }
 
-    /// Restarts the failed transfer with its best fallback. Returns `false` if none is left that could take over.
+    /// Restarts the failed transfer with its best fallback. Returns `false` if none is left that could take
+    /// over.
     fn try_fallback(&mut self, cx: &mut Context<'_, C>, now: Instant) -> bool {
         let Some(Transfer { origin, fallbacks, .. }) = self.transfer.clone() else { return false };
         let usable = ranked(&self.view(cx, now).voters(), |id, peer| {
@@ -257,8 +261,8 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Resends a `TimeoutNow` that may have been lost. It checks the target's log again, because the leader may since
-    /// have appended the entry that ends joint consensus.
+    /// Resends a `TimeoutNow` that may have been lost. It checks the target's log again, because the leader
+    /// may since have appended the entry that ends joint consensus.
     pub(in crate::engine::protocol) fn resend_timeout_now(&mut self, cx: &mut Context<'_, C>) {
         if let Some(Transfer { target, is_timeout_now_sent: true, .. }) = self.transfer
             && self.peers.get(&target).is_some_and(|peer| peer.matched() == cx.log.last().index)
@@ -267,8 +271,9 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Tells `target` to campaign. That election overrides the voters' lease promises, so this revokes the lease for
-    /// the remainder of the term. A node that remains leader must send `TimeoutNow` only through this function.
+    /// Tells `target` to campaign. That election overrides the voters' lease promises, so this revokes the
+    /// lease for the remainder of the term. A node that remains leader must send `TimeoutNow` only through
+    /// this function.
     pub(in crate::engine::protocol) fn send_timeout_now(
         &mut self,
         cx: &mut Context<'_, C>,
@@ -286,8 +291,8 @@ impl<C: TypeConfig> Leader<C> {
         self.transfer.as_ref().is_some_and(|transfer| transfer.is_timeout_now_sent)
     }
 
-    /// The target of the transfer in progress, if the deadline has passed or the target is unresponsive. Such a
-    /// transfer must be aborted, because it blocks all writes.
+    /// The target of the transfer in progress, if the deadline has passed or the target is unresponsive. Such
+    /// a transfer must be aborted, because it blocks all writes.
     pub(in crate::engine) fn failed_target(&self, cx: &Context<'_, C>, now: Instant) -> Option<C::NodeId> {
         let Transfer { target, deadline, .. } = *self.transfer.as_ref()?;
         let timeout = millis(cx.config.election_timeout_ms);
@@ -296,8 +301,8 @@ impl<C: TypeConfig> Leader<C> {
         (deadline <= now || contact + timeout <= now).then_some(target)
     }
 
-    /// Aborts the transfer in progress. Returns whether the leader must step down anyway, because it is no longer a
-    /// voter.
+    /// Aborts the transfer in progress. Returns whether the leader must step down anyway, because it is no
+    /// longer a voter.
     fn end_transfer(&mut self, cx: &mut Context<'_, C>, rejection: TransferRejection<C>) -> bool {
         let Some(Transfer { origin, .. }) = self.transfer.take() else { return false };
         cx.counters.transfers_failed += 1;
@@ -310,7 +315,8 @@ impl<C: TypeConfig> Leader<C> {
         origin == Origin::Removal
     }
 
-    /// Aborts the transfer in progress if `change` takes the target's vote away, so that an operator can remove a failed target.
+    /// Aborts the transfer in progress if `change` takes the target's vote away, so that an operator can
+    /// remove a failed target.
     pub(in crate::engine::protocol) fn abort_transfer_for(
         &mut self,
         cx: &mut Context<'_, C>,
@@ -347,7 +353,8 @@ impl<C: TypeConfig> Engine<C> {
         self.await_request(now, request, target);
     }
 
-    /// Transfers leadership before a shutdown. A follower does not forward this, since its shutdown needs no transfer.
+    /// Transfers leadership before a shutdown. A follower does not forward this, since its shutdown needs no
+    /// transfer.
     pub(in crate::engine::protocol) fn on_shutdown_transfer(&mut self, now: Instant, request: RequestId) {
         if let Some((leader, mut cx)) = self.leading() {
             leader.request_transfer(&mut cx, now, Requester::Local(request), None);
@@ -362,8 +369,8 @@ impl<C: TypeConfig> Engine<C> {
         self.as_leader()?.transfer.as_ref().map(|transfer| transfer.target)
     }
 
-    /// Moves on to the next candidate. Without one it aborts the transfer and resumes normal operation. A leader that is no longer a
-    /// voter steps down instead, and leaves the others to hold an election.
+    /// Moves on to the next candidate. Without one it aborts the transfer and resumes normal operation. A
+    /// leader that is no longer a voter steps down instead, and leaves the others to hold an election.
     pub(in crate::engine::protocol) fn fail_transfer(
         &mut self,
         now: Instant,
@@ -380,8 +387,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The message has no transfer id. A delayed one, from an earlier transfer to the same target in this term, aborts
-    /// the current transfer too. That is safe, and the client can retry.
+    /// The message has no transfer id. A delayed one, from an earlier transfer to the same target in this
+    /// term, aborts the current transfer too. That is safe, and the client can retry.
     pub(in crate::engine::protocol) fn on_timeout_now_declined(&mut self, now: Instant, from: C::NodeId) {
         if self.transfer_target() == Some(from) {
             let transfer = self.as_leader().and_then(|leader| leader.transfer.as_ref());

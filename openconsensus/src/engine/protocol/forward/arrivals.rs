@@ -1,5 +1,5 @@
-//! The leader's side of forwarding: it executes each request of a follower at most once, although the network may lose, duplicate and
-//! reorder them.
+//! The leader's side of forwarding: it executes each request of a follower at most once, although the network
+//! may lose, duplicate and reorder them.
 //!
 //! Most are executed as they arrive. But a [stream](crate::Raft::write_stream) guarantees its order, so the
 //! leader holds such a request if it has overtaken another one. If that one does not arrive in time, the
@@ -22,10 +22,12 @@ use crate::types::{Commands, Condition, LogId, MembershipChange, TypeConfig};
 
 use super::number::{Number, Order};
 
-/// For how many starts of one node id a leader deduplicates requests. Workers may reuse their ids for years of one term.
+/// For how many starts of one node id a leader deduplicates requests. Workers may reuse their ids for years
+/// of one term.
 const PROCESSES_MAX: usize = 1024;
 
-/// How many runs of missing requests a leader remembers for each peer. It takes a request of an earlier run for a duplicate.
+/// How many runs of missing requests a leader remembers for each peer. It takes a request of an earlier run
+/// for a duplicate.
 const GAPS_MAX: usize = 256;
 
 /// What the leader has received from one peer.
@@ -148,7 +150,8 @@ impl<C: TypeConfig> Engine<C> {
         if may_have_forgotten(&self.config, self.log.membership(), from) {
             return Turn::Ignore;
         }
-        // A node that is not the leader must not respond with a rejection: it may have executed another copy while it led.
+        // A node that is not the leader must not respond with a rejection: it may have executed another copy
+        // while it led.
         self.arrivals_of(from).map_or(Turn::Ignore, |arrivals| arrivals.turn_of(process, number))
     }
 

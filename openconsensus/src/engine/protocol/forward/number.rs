@@ -1,6 +1,8 @@
-//! `Number`: the id of a forwarded request, which also tells the leader whether the request may overtake earlier ones.
+//! `Number`: the id of a forwarded request, which also tells the leader whether the request may overtake
+//! earlier ones.
 
-/// Marks a number that has a position and an order. A peer of an earlier release sends increasing numbers without it, with arbitrary gaps.
+/// Marks a number that has a position and an order. A peer of an earlier release sends increasing numbers
+/// without it, with arbitrary gaps.
 const IS_CONSECUTIVE: u64 = 1 << 63;
 
 const ORDER_BITS: u32 = 2;
@@ -18,8 +20,8 @@ pub(super) enum Order {
 
 /// The id in a forwarded request and its response.
 ///
-/// The lowest bits are its [`Order`], and those above them count the sender's requests. Both are in one increasing number because older peers
-/// know only that, and a further field would not fit their serde form.
+/// The lowest bits are its [`Order`], and those above them count the sender's requests. Both are in one
+/// increasing number because older peers know only that, and a further field would not fit their serde form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Number(pub(super) u64);
 
@@ -42,7 +44,8 @@ impl Number {
 #[derive(Clone, Copy, Debug, Hash)]
 pub(in crate::engine::protocol) struct Numbering {
     last: Number,
-    /// The last number when this node gave up on a request, until the leader has responded to a later one. Otherwise 0.
+    /// The last number when this node gave up on a request, until the leader has responded to a later one.
+    /// Otherwise 0.
     given_up_at: u64,
 }
 
@@ -52,7 +55,8 @@ impl Numbering {
         Self { last: Number(IS_CONSECUTIVE | random >> 2), given_up_at: 0 }
     }
 
-    /// A caller whose write has ended unknown may write again. The first write must then not follow the second.
+    /// A caller whose write has ended unknown may write again. The first write must then not follow the
+    /// second.
     pub(super) fn next(&mut self, follows_pending: bool, keeps_order: bool) -> u64 {
         let order = match (follows_pending, keeps_order) {
             (true, true) => Order::After,

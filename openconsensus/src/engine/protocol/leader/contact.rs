@@ -6,8 +6,8 @@ use crate::engine::{Engine, millis};
 use crate::types::TypeConfig;
 
 impl<C: TypeConfig> Engine<C> {
-    /// The latest time at which a quorum, counting this leader, is known to have heard from it. Its election counts as
-    /// contact.
+    /// The latest time at which a quorum, counting this leader, is known to have heard from it. Its election
+    /// counts as contact.
     pub(in crate::engine) fn quorum_contact(&self, now: Instant) -> Option<Instant> {
         let leader = self.as_leader()?;
         let contact = |id| match leader.peers.get(&id) {
@@ -78,8 +78,8 @@ mod tests {
         // No peer has responded yet, but the election counts as contact.
         assert!(engine.has_quorum_contact(now + timeout - NANO));
         assert!(!engine.has_quorum_contact(now + timeout));
-        // One response makes a quorum. It proves contact at the time when the round was sent, not when the response
-        // arrived.
+        // One response makes a quorum. It proves contact at the time when the round was sent, not when the
+        // response arrived.
         let later = now + Duration::from_millis(200);
         heartbeat(&mut engine, later);
         receive(
@@ -119,7 +119,8 @@ mod tests {
         assert!(!engine.has_quorum_contact(now + timeout));
     }
 
-    /// The quorum's contact time is the latest that a whole quorum has reached, not that of the latest response.
+    /// The quorum's contact time is the latest that a whole quorum has reached, not that of the latest
+    /// response.
     #[test]
     fn metrics_report_quorum_and_peer_contact() {
         let now = start();

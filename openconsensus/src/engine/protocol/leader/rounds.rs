@@ -1,9 +1,9 @@
 //! The send times of heartbeat rounds, from which the leader derives contact times and leases.
 //!
-//! A response proves that the peer was alive when the request was *sent*, not when the response arrived. If a heartbeat
-//! leaves at 100 ms and its response arrives at 400 ms, the time of contact is 100 ms. The first acknowledgement of an
-//! entry proves the same, provided that this leader was the first to send the entry. A node with a stalled disk sends
-//! neither kind of response.
+//! A response proves that the peer was alive when the request was *sent*, not when the response arrived. If a
+//! heartbeat leaves at 100 ms and its response arrives at 400 ms, the time of contact is 100 ms. The first
+//! acknowledgement of an entry proves the same, provided that this leader was the first to send the entry. A
+//! node with a stalled disk sends neither kind of response.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -71,8 +71,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The heartbeat interval, scaled down if a peer has a shorter election timeout than this leader. For example, an
-    /// interval of 300 ms for a timeout of 1500 ms becomes 30 ms while a peer has a timeout of 150 ms.
+    /// The heartbeat interval, scaled down if a peer has a shorter election timeout than this leader. For
+    /// example, an interval of 300 ms for a timeout of 1500 ms becomes 30 ms while a peer has a timeout of
+    /// 150 ms.
     pub(in crate::engine) fn tick_interval(&self) -> Duration {
         let (interval, own) = (self.config.heartbeat_interval_ms(), self.config.election_timeout_ms);
         let peers = self.as_leader().into_iter().flat_map(|leader| leader.peers.values());
@@ -99,7 +100,8 @@ impl<C: TypeConfig> Leader<C> {
                 progress.commit_sent = commit.index;
                 Body::Quiesce(Quiesce::Request { round, last: commit })
             } else if progress.quiescence.presence == Presence::Quiesced && matched.index < commit.index {
-                // A heartbeat would wake the group whenever a read overlaps a write. The peer commits `matched`.
+                // A heartbeat would wake the group whenever a read overlaps a write. The peer commits
+                // `matched`.
                 Body::Quiesce(Quiesce::Request { round, last: matched })
             } else {
                 Body::Heartbeat { round, commit, matched, epoch }

@@ -8,18 +8,20 @@ use crate::types::{HardState, LogId, LogTime, MembershipAt, Payload, TypeConfig}
 use super::Log;
 use super::tail::Tail;
 
-/// The state that a driver reads from a node's log storage and state machine at start-up. [`Recovery`](crate::engine::driving::Recovery)
-/// fills it in.
+/// The state that a driver reads from a node's log storage and state machine at start-up.
+/// [`Recovery`](crate::engine::driving::Recovery) fills it in.
 #[derive(Clone, Debug)]
 pub struct Recovered<C: TypeConfig> {
     /// This node's id.
     pub id: C::NodeId,
-    /// Seeds the request ids and election timeouts. It [must be random](crate::engine::driving#store-id-and-seed), and new at every
-    /// start, or a response to the previous process can complete a request of this one.
+    /// Seeds the request ids and election timeouts. It [must be
+    /// random](crate::engine::driving#store-id-and-seed), and new at every start, or a response to the
+    /// previous process can complete a request of this one.
     pub seed: u64,
-    /// The stored hard state. An empty store [must first save a random store id](crate::engine::driving#store-id-and-seed); only a newly
-    /// [split-off](AppliedState::split_off) group passes the default. The commit index is a hint, and may be beyond the log or lower
-    /// than the applied index.
+    /// The stored hard state. An empty store [must first save a random store
+    /// id](crate::engine::driving#store-id-and-seed); only a newly [split-off](AppliedState::split_off) group
+    /// passes the default. The commit index is a hint, and may be beyond the log or lower than the applied
+    /// index.
     pub hard_state: HardState<C>,
     /// The last purged entry.
     pub purged: LogId,
@@ -35,12 +37,14 @@ pub struct Recovered<C: TypeConfig> {
     pub applied: AppliedState<C>,
     /// The last entry of the current snapshot, or [`LogId::ZERO`] if there is none.
     pub snapshot: LogId,
-    /// Whether the node runs on a host: its driver monitors the hosts of the peers, so that the node may [quiesce](crate::engine::Engine::is_resting).
+    /// Whether the node runs on a host: its driver monitors the hosts of the peers, so that the node may
+    /// [quiesce](crate::engine::Engine::is_resting).
     pub is_on_host: bool,
 }
 
 impl<C: TypeConfig> Recovered<C> {
-    /// The state of a node that has never run, except for its store id: set that in [`hard_state`](Self::hard_state).
+    /// The state of a node that has never run, except for its store id: set that in
+    /// [`hard_state`](Self::hard_state).
     pub fn empty(id: C::NodeId, seed: u64) -> Self {
         Self {
             id,
@@ -63,8 +67,8 @@ impl<C: TypeConfig> Recovered<C> {
         self.applied.first_hard_state(id, &LogState { hard_state, purged, last })
     }
 
-    /// Fills in the fields that describe the log, from its last purged entry and all `entries` after that. This suits a
-    /// driver that has the whole log in memory. Set `applied` first.
+    /// Fills in the fields that describe the log, from its last purged entry and all `entries` after that.
+    /// This suits a driver that has the whole log in memory. Set `applied` first.
     ///
     /// ```
     /// use openconsensus::engine::{Engine, Recovered};
@@ -140,7 +144,8 @@ impl<C: TypeConfig> Log<C> {
             last: *last,
             written: last.index,
             stable: last.index,
-            // The stored commit index is only a hint. Clamp it between the applied index and the end of the log.
+            // The stored commit index is only a hint. Clamp it between the applied index and the end of the
+            // log.
             committed: hard_state.commit.min(last.index).max(applied_at.index),
             dispatched: applied_at.index,
             applied: applied_at,

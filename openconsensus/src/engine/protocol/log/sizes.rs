@@ -12,25 +12,26 @@ use super::tail::partition_from_end;
 const NEAR_MARKS: usize = 3;
 /// The number of marks above which older ones are thinned out.
 const MARKS_MAX: usize = 512;
-/// Two marks may be apart by this fraction (1/8) of the bytes after them. So `MARKS_MAX` suffices for any log.
+/// Two marks may be apart by this fraction (1/8) of the bytes after them. So `MARKS_MAX` suffices for any
+/// log.
 const PRECISION: u64 = 8;
 /// A node on a host merges its old marks when it has this many.
 const MERGED_MARKS: usize = 24;
 
 /// A running sum of entry sizes, sampled at the ends of batches, which gives the size of any index range.
 ///
-/// If the sum is 5000 at the commit index and 8000 at the end of the log, 3000 bytes are uncommitted. Unapplied bytes,
-/// a peer's lag and the entries retained before a snapshot are measured in the same way. So no counter needs correcting
-/// after a leader change or a truncation.
+/// If the sum is 5000 at the commit index and 8000 at the end of the log, 3000 bytes are uncommitted.
+/// Unapplied bytes, a peer's lag and the entries retained before a snapshot are measured in the same way. So
+/// no counter needs correcting after a leader change or a truncation.
 ///
-/// The sum is exact at the ends of recent batches, and interpolated between marks. The error is less than one batch, or
-/// for older entries less than an eighth of the bytes after them.
+/// The sum is exact at the ends of recent batches, and interpolated between marks. The error is less than one
+/// batch, or for older entries less than an eighth of the bytes after them.
 ///
-/// The engine sees the size of an entry only when it appends it. Recovered entries have the sizes that the driver
-/// reports.
+/// The engine sees the size of an entry only when it appends it. Recovered entries have the sizes that the
+/// driver reports.
 ///
-/// Invariant: there is at least one mark, marks ascend (strictly in `index`), and the last one is at the end of the
-/// log.
+/// Invariant: there is at least one mark, marks ascend (strictly in `index`), and the last one is at the end
+/// of the log.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Sizes {
     marks: VecDeque<Mark>,
@@ -72,8 +73,8 @@ impl Sizes {
         }
     }
 
-    /// Removes each mark whose neighbours are at most an eighth of the following bytes apart. Recent marks stay, and
-    /// ten million equal batches leave about a hundred marks.
+    /// Removes each mark whose neighbours are at most an eighth of the following bytes apart. Recent marks
+    /// stay, and ten million equal batches leave about a hundred marks.
     fn thin_out(&mut self, kept: [Index; 2]) {
         let end = self.end().total;
         let mut remaining: VecDeque<Mark> = VecDeque::with_capacity(MARKS_MAX + 1);
@@ -94,7 +95,8 @@ impl Sizes {
         self.marks = remaining;
     }
 
-    /// Removes the marks before `upto` except the first and the last of them. The sum at `kept` does not change.
+    /// Removes the marks before `upto` except the first and the last of them. The sum at `kept` does not
+    /// change.
     pub(super) fn merge(&mut self, upto: Index, kept: Index) {
         let last = self.marks.partition_point(|mark| mark.index <= upto).saturating_sub(1);
         if 2 < last {

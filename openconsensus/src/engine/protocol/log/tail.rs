@@ -137,7 +137,8 @@ impl<C: TypeConfig> Tail<C> {
         self.chunks.shrink_to_fit();
     }
 
-    /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if `from` is not in memory.
+    /// The entries starting at `from` that fit into `bytes_max`, but at least one. `None` if `from` is not in
+    /// memory.
     pub(in crate::engine) fn from(&self, from: Index, bytes_max: u64) -> Option<Entries<C>> {
         if from == self.end {
             return Some(Entries::empty());

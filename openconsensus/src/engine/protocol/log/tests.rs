@@ -165,9 +165,9 @@ fn truncate_restores_previous_membership() {
     assert!(log.membership().is_empty());
 }
 
-/// The leader of two voters removes itself, only its log has that entry, and both restart without a commit index. The
-/// other voter cannot win an election. So the removed one must campaign, for which it must know that the previous
-/// membership is committed.
+/// The leader of two voters removes itself, only its log has that entry, and both restart without a commit
+/// index. The other voter cannot win an election. So the removed one must campaign, for which it must know
+/// that the previous membership is committed.
 #[test]
 fn all_but_the_last_membership_count_as_committed() {
     let mut log = log(&[]);

@@ -12,8 +12,8 @@ use crate::types::{HardState, Index, LogId, TypeConfig};
 
 /// The staged write, the writes in flight, and the messages that wait for them.
 ///
-/// Each message waits for exactly the writes that it depends on. Writes are numbered and complete in order. After a
-/// truncation, the completion of an older write says nothing about the removed indexes.
+/// Each message waits for exactly the writes that it depends on. Writes are numbered and complete in order.
+/// After a truncation, the completion of an older write says nothing about the removed indexes.
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine) struct Writes<C: TypeConfig> {
     /// The id of the staged write.
@@ -24,10 +24,10 @@ pub(in crate::engine) struct Writes<C: TypeConfig> {
     hard_state_in: WriteId,
     staged: Staged,
     in_flight: VecDeque<InFlight>,
-    /// When the oldest write in flight reached the head of the queue. Time spent waiting for earlier writes does not
-    /// count towards a stall.
+    /// When the oldest write in flight reached the head of the queue. Time spent waiting for earlier writes
+    /// does not count towards a stall.
     busy_since: Option<Instant>,
-    held: Vec<Held<C>>,
+    held: Vec<DeferredMessage<C>>,
 }
 
 fingerprint! { Writes<C> {
@@ -57,17 +57,17 @@ struct InFlight {
 fingerprint!(InFlight { write: id; value: stable_to });
 
 #[derive(Clone, Debug)]
-struct Held<C: TypeConfig> {
+struct DeferredMessage<C: TypeConfig> {
     until: WriteId,
     peer: C::NodeId,
     message: Message<C>,
 }
 
-fingerprint!(Held<C> { write: until; node: peer; part: message });
+fingerprint!(DeferredMessage<C> { write: until; node: peer; part: message });
 
 /// A reply that waits until a write is durable.
 #[derive(Clone, Debug)]
-pub(in crate::engine) struct HeldReply<C: TypeConfig> {
+pub(in crate::engine) struct DeferredReply<C: TypeConfig> {
     pub(in crate::engine) until: WriteId,
     pub(in crate::engine) request: RequestId,
     pub(in crate::engine) reply: Reply<C>,
@@ -76,7 +76,7 @@ pub(in crate::engine) struct HeldReply<C: TypeConfig> {
 }
 
 // The request determines the replies.
-fingerprint!(HeldReply<C> { write: until; value: request; nothing: reply, failure });
+fingerprint!(DeferredReply<C> { write: until; value: request; nothing: reply, failure });
 
 impl<C: TypeConfig> Writes<C> {
     /// The ids of the latest durable write and of the staged one.
@@ -190,7 +190,7 @@ impl<C: TypeConfig> Writes<C> {
             }
             return None;
         }
-        self.held.push(Held { until, peer, message });
+        self.held.push(DeferredMessage { until, peer, message });
         None
     }
 
@@ -211,8 +211,8 @@ impl<C: TypeConfig> Writes<C> {
         self.next = WriteId(id.0 + 1);
         self.in_flight.push_back(InFlight { id, stable_to: log.written() });
         self.busy_since.get_or_insert(now);
-        // The hard state is saved before the truncation. A crash between the two leaves the old, conflicting entries in
-        // the storage, so the saved commit index must not cover them.
+        // The hard state is saved before the truncation. A crash between the two leaves the old, conflicting
+        // entries in the storage, so the saved commit index must not cover them.
         let safe_commit = truncate.map_or(hard_state.commit, |from| hard_state.commit.min(from - 1));
         let hard_state_to_save = HardState { commit: safe_commit, ..hard_state };
         Some(LogWrite {
@@ -225,8 +225,8 @@ impl<C: TypeConfig> Writes<C> {
         })
     }
 
-    /// Records that `write` and all earlier writes are durable, and passes the messages that waited for them to
-    /// `release`.
+    /// Records that `write` and all earlier writes are durable, and passes the messages that waited for them
+    /// to `release`.
     pub(in crate::engine::protocol) fn complete(
         &mut self,
         now: Instant,
@@ -248,14 +248,14 @@ impl<C: TypeConfig> Writes<C> {
         let done = self.done;
         // The usual cases need no search.
         if self.held.len() <= 1 {
-            if let Some(Held { peer, message, .. }) = self.held.pop_if(|held| held.until <= done) {
+            if let Some(DeferredMessage { peer, message, .. }) = self.held.pop_if(|held| held.until <= done) {
                 release(peer, message);
             }
             return;
         }
         self.held
             .extract_if(.., |held| held.until <= done)
-            .for_each(|Held { until: _, peer, message }| release(peer, message));
+            .for_each(|DeferredMessage { until: _, peer, message }| release(peer, message));
     }
 }
 
@@ -376,8 +376,8 @@ mod tests {
         assert_eq!(log.stable(), 6);
     }
 
-    /// A follower gets a new term, a conflicting entry and its commit in one step. If it crashes between saving the
-    /// hard state and truncating, it must not apply the old entry after the restart.
+    /// A follower gets a new term, a conflicting entry and its commit in one step. If it crashes between
+    /// saving the hard state and truncating, it must not apply the old entry after the restart.
     #[test]
     fn saved_commit_index_stops_before_truncation() {
         let (mut writes, mut log) = (Writes::<U64>::new(), log());

@@ -14,8 +14,8 @@ use crate::message::Body;
 use crate::monitoring::health::PeerStatus;
 use crate::types::{LogId, MembershipChange, TypeConfig};
 
-/// A change that has started, and whose outcome a local client awaits. The change itself is only in the log, so any
-/// later leader completes it.
+/// A change that has started, and whose outcome a local client awaits. The change itself is only in the log,
+/// so any later leader completes it.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct PendingChange {
     request: RequestId,
@@ -27,9 +27,9 @@ pub(in crate::engine) struct PendingChange {
 
 fingerprint!(PendingChange { value: request, first; deadline: deadline });
 
-/// A change that waits until the peers of a new or woken leader have responded or timed out, until the entries that it
-/// [unblocks](Self::relaxed_zones) have committed, until a quorum of its voters has responded, or briefly for the state of a
-/// learner that it promotes.
+/// A change that waits until the peers of a new or woken leader have responded or timed out, until the
+/// entries that it [unblocks](Self::relaxed_zones) have committed, until a quorum of its voters has
+/// responded, or briefly for the state of a learner that it promotes.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct DeferredChange<C: TypeConfig> {
     requester: Requester<C>,
@@ -51,8 +51,8 @@ impl<C: TypeConfig> DeferredChange<C> {
         ((1..log.membership().commit_zones()).contains(&zones) && is_current).then_some(zones)
     }
 
-    /// Whether this is a valid change of voters, and no quorum of the new ones has responded since the request. Earlier responses
-    /// prove too little: a script may stop one node, and remove another at once.
+    /// Whether this is a valid change of voters, and no quorum of the new ones has responded since the
+    /// request. Earlier responses prove too little: a script may stop one node, and remove another at once.
     fn lacks_responses(&self, leader: &Leader<C>, cx: &Context<'_, C>, now: Instant) -> bool {
         let next = leader.may_change(cx, self.expected).and_then(|()| leader.plan(cx, now, &self.change));
         let Some(next) = next.ok().filter(|next| leader.check_placement(cx, now, next).is_ok()) else {
@@ -70,8 +70,8 @@ impl<C: TypeConfig> DeferredChange<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change that counts on a failed
-    /// replica can lose the quorum for good.
+    /// Begins a change once the leader knows which peers respond. A host's heartbeat is not enough: a change
+    /// that counts on a failed replica can lose the quorum for good.
     pub(in crate::engine::protocol) fn request_change(
         &mut self,
         now: Instant,
@@ -116,7 +116,8 @@ impl<C: TypeConfig> Engine<C> {
             change.relaxed_zones(&cx.log).is_some_and(|zones| zones as usize <= zones_up)
                 && now < change.since + cx.config.stall_timeout()
         };
-        // With a limit of 0, only its state lags. Otherwise a lost append may have delayed its last few entries.
+        // With a limit of 0, only its state lags. Otherwise a lost append may have delayed its last few
+        // entries.
         let awaits_peer = |change: &DeferredChange<C>| match leader.newcomers(&cx, now, &change.change) {
             Err(ChangeMembershipError::NotCaughtUp { id, behind, limit }) => {
                 let is_near = |peer: PeerStatus| peer.has_log() || 0 < limit && behind <= FEW_ENTRIES;
@@ -174,7 +175,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Reports the first entry of a change, or its rejection. A local client then waits for the change to complete.
+    /// Reports the first entry of a change, or its rejection. A local client then waits for the change to
+    /// complete.
     pub(in crate::engine::protocol) fn respond_to_change(
         &mut self,
         requester: Requester<C>,
@@ -193,7 +195,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Replies to the clients whose change has ended. A leader waits for that without a deadline, as long as it commits.
+    /// Replies to the clients whose change has ended. A leader waits for that without a deadline, as long as
+    /// it commits.
     pub(in crate::engine::protocol) fn resolve_changes(&mut self, now: Instant) {
         if self.changes.is_empty() {
             return;

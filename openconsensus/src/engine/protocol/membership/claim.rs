@@ -1,8 +1,8 @@
 //! Ties a joining node to the first cluster that contacts it.
 //!
-//! Its log cannot do that: it is empty until a snapshot is installed, and may then have the memberships of a cluster from before a
-//! recovery. If two clusters replicated to the node, it would keep the entries of one under the log ids of the other.
-//! So the hard state records the claim before the node stores any data.
+//! Its log cannot do that: it is empty until a snapshot is installed, and may then have the memberships of a
+//! cluster from before a recovery. If two clusters replicated to the node, it would keep the entries of one
+//! under the log ids of the other. So the hard state records the claim before the node stores any data.
 
 use std::time::Instant;
 
@@ -32,19 +32,22 @@ impl<C: TypeConfig> Engine<C> {
         if self.claimed_by.is_none() {
             self.claimed_by = self.log.membership().cluster();
         }
-        // A node without data is free. It ignores handshakes for half of their duration, so that its leader can claim it again.
+        // A node without data is free. It ignores handshakes for half of their duration, so that its leader
+        // can claim it again.
         let cluster = if self.has_data() { self.claimed_by } else { ClusterId::NONE };
         let until = now + millis(self.config.election_timeout_ms_max());
         self.claim = Some(Box::new(Claim { cluster, until }));
     }
 
-    /// Whether this node may follow a leader or candidate of `cluster` that addresses its store. If so, that cluster claims it.
+    /// Whether this node may follow a leader or candidate of `cluster` that addresses its store. If so, that
+    /// cluster claims it.
     #[inline]
     pub(in crate::engine::protocol) fn try_claim(&mut self, now: Instant, cluster: ClusterId) -> bool {
         self.claim.is_none() && cluster == self.log.membership().cluster() || self.store_claim(now, cluster)
     }
 
-    /// Renews the claim, and stages it if it is new. The hard state is saved before any later entry or snapshot.
+    /// Renews the claim, and stages it if it is new. The hard state is saved before any later entry or
+    /// snapshot.
     #[cold]
     fn store_claim(&mut self, now: Instant, cluster: ClusterId) -> bool {
         let is_claimed = self.renew_claim(now, cluster);
@@ -55,7 +58,8 @@ impl<C: TypeConfig> Engine<C> {
         is_claimed
     }
 
-    /// Lets `cluster` claim this node, unless another has. That suffices for a handshake, which brings no data.
+    /// Lets `cluster` claim this node, unless another has. That suffices for a handshake, which brings no
+    /// data.
     pub(super) fn renew_claim(&mut self, now: Instant, cluster: ClusterId) -> bool {
         self.expire_claim(now);
         if self.claimant().is_some_and(|claimant| claimant != cluster) {
@@ -89,10 +93,12 @@ impl<C: TypeConfig> Engine<C> {
         self.claim.as_ref().map(|claim| claim.cluster).filter(|cluster| !cluster.is_none())
     }
 
-    /// Whether this node leaves an identity request from the cluster `inviter` unanswered for now. The sender repeats it.
+    /// Whether this node leaves an identity request from the cluster `inviter` unanswered for now. The sender
+    /// repeats it.
     pub(super) fn defers_introduction(&self, now: Instant, inviter: ClusterId) -> bool {
         let Some(claim) = self.claim.as_ref().filter(|claim| now < claim.until) else { return false };
-        // Of concurrent bootstraps, the loser must learn that the winner lists it. Only the first entry shows that.
+        // Of concurrent bootstraps, the loser must learn that the winner lists it. Only the first entry shows
+        // that.
         claim.cluster.is_none() || inviter.is_none() && !self.has_data()
     }
 

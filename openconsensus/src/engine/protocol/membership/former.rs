@@ -1,7 +1,9 @@
-//! Bounds the former members that a membership records. [The guide](crate::guide::membership#former-members) lists what depends on them.
+//! Bounds the former members that a membership records. [The guide](crate::guide::membership#former-members)
+//! lists what depends on them.
 //!
-//! A membership does not say in which order its former members left, so each node notes that in memory. Those that it finds at its start or
-//! in a snapshot count as removed at that moment. That can only prolong their records.
+//! A membership does not say in which order its former members left, so each node notes that in memory. Those
+//! that it finds at its start or in a snapshot count as removed at that moment. That can only prolong their
+//! records.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,7 +12,8 @@ use crate::config::ValidConfig;
 use crate::engine::Engine;
 use crate::types::{Index, Membership, StoreId, TypeConfig};
 
-/// A record beyond the limit stays for this long, unless the limit's number of members are known to have left later.
+/// A record beyond the limit stays for this long, unless the limit's number of members are known to have left
+/// later.
 const UNORDERED_KEPT_FOR: Duration = Duration::from_mins(10);
 
 /// The former members of the committed membership, in the order in which this node has seen them leave.
@@ -43,7 +46,8 @@ impl<C: TypeConfig> Engine<C> {
         records.retain(|record| new.remove(&(record.id, record.store)));
         let known = records.len();
         records.extend(new.into_iter().map(|(id, store)| Record { id, store, seen_in: index, seen_at: now }));
-        // Shuffles them. With a fixed order, the same old records would survive every restart, at the expense of recent ones.
+        // Shuffles them. With a fixed order, the same old records would survive every restart, at the expense
+        // of recent ones.
         records[known..].sort_by_key(|record| record.store.split_off(at.log_id));
         former.records = records.into();
     }
@@ -62,8 +66,8 @@ impl<C: TypeConfig> Engine<C> {
     }
 }
 
-/// Whether `id` may be a former member that `membership` no longer records. A membership that has ever forgotten one still has the limit's
-/// number of stores, and one of a member.
+/// Whether `id` may be a former member that `membership` no longer records. A membership that has ever
+/// forgotten one still has the limit's number of stores, and one of a member.
 pub(in crate::engine) fn may_have_forgotten<C: TypeConfig>(
     config: &ValidConfig,
     membership: &Membership<C>,

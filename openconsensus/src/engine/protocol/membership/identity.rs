@@ -1,5 +1,5 @@
-//! Store and cluster ids in messages. Each message names the store that it is for, and any other store rejects it. That
-//! keeps a wiped or misaddressed node from acting as a member.
+//! Store and cluster ids in messages. Each message names the store that it is for, and any other store
+//! rejects it. That keeps a wiped or misaddressed node from acting as a member.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -25,9 +25,9 @@ pub(super) const CALLING_TIMEOUTS: u64 = 10;
 impl<C: TypeConfig> Engine<C> {
     /// Whether a message is addressed to this store. `is_from_leader` is also true of a candidate's messages.
     ///
-    /// Suppose that node 2 loses its disk and restarts with an empty one. The leader still addresses the store that the
-    /// membership names. If the new store took part, node 2 could vote for a candidate that lacks entries which the old
-    /// store had acknowledged.
+    /// Suppose that node 2 loses its disk and restarts with an empty one. The leader still addresses the
+    /// store that the membership names. If the new store took part, node 2 could vote for a candidate that
+    /// lacks entries which the old store had acknowledged.
     #[inline]
     pub(in crate::engine) fn is_recipient(&self, recipient: Recipient, is_from_leader: bool) -> bool {
         let membership = self.log.membership();
@@ -44,12 +44,14 @@ impl<C: TypeConfig> Engine<C> {
         cluster == own && membership.store(self.id) == Some(self.store)
     }
 
-    /// Whether the log may not have reached the node's cluster yet, so that only its [claim](super::claim) knows that.
+    /// Whether the log may not have reached the node's cluster yet, so that only its [claim](super::claim)
+    /// knows that.
     fn may_precede_cluster(&self) -> bool {
         !self.log.membership().names(self.id, self.store) && (self.store.is_none() || self.has_never_joined())
     }
 
-    /// Like [`is_recipient`](Self::is_recipient), and the cluster of a leader or candidate must be able to claim this node.
+    /// Like [`is_recipient`](Self::is_recipient), and the cluster of a leader or candidate must be able to
+    /// claim this node.
     #[inline]
     pub(in crate::engine::protocol) fn accepts(
         &mut self,
@@ -63,8 +65,9 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Fills in the recipient of each outgoing message.
     ///
-    /// A node that its own log does not name yet may have only a prefix of a log that was restored from an earlier cluster,
-    /// with that cluster's ids. So its responses name no store, and only the cluster that has claimed it.
+    /// A node that its own log does not name yet may have only a prefix of a log that was restored from an
+    /// earlier cluster, with that cluster's ids. So its responses name no store, and only the cluster that
+    /// has claimed it.
     pub(in crate::engine::protocol) fn address_messages(&mut self) {
         if self.effects.messages.is_empty() {
             return;
@@ -92,7 +95,8 @@ impl<C: TypeConfig> Engine<C> {
         from: C::NodeId,
         message: &Message<C>,
     ) {
-        // A new member can get a message before the entry that names it, while its log has no cluster or that of an ancestor.
+        // A new member can get a message before the entry that names it, while its log has no cluster or that
+        // of an ancestor.
         let is_contested = message.body.is_from_leader_or_candidate() && self.claimant().is_some();
         if message.recipient.store == self.store
             && !is_contested
@@ -151,8 +155,8 @@ impl<C: TypeConfig> Engine<C> {
         is_lost.then_some(HealthFault::DataLost)
     }
 
-    /// Drops a message that no correct member of this cluster could have sent, and reports that to the operator.
-    /// The log shows `message`, so it must print no command.
+    /// Drops a message that no correct member of this cluster could have sent, and reports that to the
+    /// operator. The log shows `message`, so it must print no command.
     pub(in crate::engine::protocol) fn reject_impossible(
         &mut self,
         now: Instant,
@@ -169,9 +173,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Counts a dropped message, and returns whether to log it. It does so only if the previous event is old enough,
-    /// and differs in more than the sender's id. All nodes of a cluster may share one wrong address, and a sender can
-    /// claim any number of ids.
+    /// Counts a dropped message, and returns whether to log it. It does so only if the previous event is old
+    /// enough, and differs in more than the sender's id. All nodes of a cluster may share one wrong address,
+    /// and a sender can claim any number of ids.
     pub(super) fn record_rejected_sender(&mut self, now: Instant, sender: RejectedSender<C>) -> bool {
         self.counters.messages_refused += 1;
         self.rejected_sender = Some(Box::new((sender, now)));
@@ -206,8 +210,8 @@ impl<C: TypeConfig> Engine<C> {
         now < at + millis(CALLING_TIMEOUTS * self.config.election_timeout_ms_max())
     }
 
-    /// Handles an unsolicited identity on the leader. A peer stops counting towards commits if its store is not the
-    /// member's, or if it `has_rejected` a message because another cluster has added it too.
+    /// Handles an unsolicited identity on the leader. A peer stops counting towards commits if its store is
+    /// not the member's, or if it `has_rejected` a message because another cluster has added it too.
     pub(super) fn check_peer_identity(&mut self, from: C::NodeId, who: NodeIdentity, has_rejected: bool) {
         let Some((leader, cx)) = self.leading() else { return };
         let membership = cx.log.membership();
@@ -233,9 +237,9 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Called when this store lacks the entry `lost`, which it had acknowledged to `leader`. It may have been restored
-    /// from an old copy, and have forgotten votes too. So it takes a store id that no membership names, and from then
-    /// on counts as little as the empty store of a node that has lost its disk.
+    /// Called when this store lacks the entry `lost`, which it had acknowledged to `leader`. It may have been
+    /// restored from an old copy, and have forgotten votes too. So it takes a store id that no membership
+    /// names, and from then on counts as little as the empty store of a node that has lost its disk.
     pub(in crate::engine::protocol) fn disown_store(&mut self, leader: C::NodeId, lost: LogId) {
         tracing::error!(
             name: "raft.data_lost", node = %self.id, %leader, %lost, has = %self.log.last(),

@@ -1,10 +1,11 @@
 //! The handshake before a node becomes a member, at bootstrap or in a membership change.
 //!
-//! Each new node is asked for its store id, and must belong to no cluster. In a membership change the driver may then
-//! check its schema. Only after that is the membership appended, with the store ids in it.
+//! Each new node is asked for its store id, and must belong to no cluster. In a membership change the driver
+//! may then check its schema. Only after that is the membership appended, with the store ids in it.
 //!
-//! A leader change can discard that entry after the new node has received entries. The addition can then be repeated:
-//! `join.md`, beside this file, explains why that is safe, and how a removed id can return with another store.
+//! A leader change can discard that entry after the new node has received entries. The addition can then be
+//! repeated: `join.md`, beside this file, explains why that is safe, and how a removed id can return with
+//! another store.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -37,7 +38,8 @@ pub(in crate::engine) struct Joining<C: TypeConfig> {
 enum Purpose<C: TypeConfig> {
     Bootstrap { request: RequestId, cluster: ClusterId, nodes: BTreeMap<C::NodeId, C::Node> },
     Change { requester: Requester<C>, change: MembershipChange<C>, expected: Option<LogId> },
-    // The `error` says that a change already holds, which is true if the members that it names still have their stores.
+    // The `error` says that a change already holds, which is true if the members that it names still have
+    // their stores.
     Repetition { requester: Requester<C>, error: ChangeMembershipError<C> },
 }
 
@@ -65,9 +67,9 @@ impl<C: TypeConfig> Fingerprinted<C> for Joining<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Bootstraps a cluster. This node asks `nodes` for their identities, and appends the first entry if none of them
-    /// belongs to a cluster. It is the only voter in that membership, because an empty store never votes. The others
-    /// are promoted once they have the entry.
+    /// Bootstraps a cluster. This node asks `nodes` for their identities, and appends the first entry if none
+    /// of them belongs to a cluster. It is the only voter in that membership, because an empty store never
+    /// votes. The others are promoted once they have the entry.
     pub(in crate::engine::protocol) fn on_initialize(
         &mut self,
         now: Instant,
@@ -139,7 +141,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// The other members that `change` adds or promotes again, if that is why it fails with `error`. A caller takes that for success.
+    /// The other members that `change` adds or promotes again, if that is why it fails with `error`. A caller
+    /// takes that for success.
     fn repeated_members(
         &self,
         change: &MembershipChange<C>,
@@ -159,15 +162,16 @@ impl<C: TypeConfig> Engine<C> {
         (!nodes.is_empty()).then_some(nodes)
     }
 
-    /// Whether `id` is that of a recorded former member, and cannot return. A host deletes replicas by their ids, and a split-off
-    /// group is recognized by the store of its first leader.
+    /// Whether `id` is that of a recorded former member, and cannot return. A host deletes replicas by their
+    /// ids, and a split-off group is recognized by the store of its first leader.
     fn is_spent(&self, id: C::NodeId) -> bool {
         let membership = self.log.membership();
         let is_first_leader = |store: StoreId| store.bits() == membership.cluster().bits();
         membership.store(id).is_some_and(|store| self.is_on_host || is_first_leader(store))
     }
 
-    /// Starts the handshake with `nodes`. It lasts until all have responded, or for two maximum election timeouts.
+    /// Starts the handshake with `nodes`. It lasts until all have responded, or for two maximum election
+    /// timeouts.
     fn start_handshake(&mut self, now: Instant, purpose: Purpose<C>, nodes: BTreeMap<C::NodeId, C::Node>) {
         let deadline = now + self.handshake_timeout();
         let (id, stores) = (self.next_id(), BTreeMap::new());
@@ -194,8 +198,9 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Join, next.min(deadline));
     }
 
-    /// Responds to a node of the cluster that `recipient` names. If this node's entries stem from an unfinished
-    /// addition to that same cluster, it reports no cluster, so that the leader can repeat the addition.
+    /// Responds to a node of the cluster that `recipient` names. If this node's entries stem from an
+    /// unfinished addition to that same cluster, it reports no cluster, so that the leader can repeat the
+    /// addition.
     pub(in crate::engine::protocol) fn on_identity_request(
         &mut self,
         now: Instant,
@@ -246,8 +251,9 @@ impl<C: TypeConfig> Engine<C> {
         self.send(leader, identity_response(None, self.introduction()));
     }
 
-    /// Whether the committed membership, as far as this node knows it, records its store under no node id. A store that has
-    /// [lost data](Self::disown_store) is recognized by its former id. Without a store id there is no evidence.
+    /// Whether the committed membership, as far as this node knows it, records its store under no node id. A
+    /// store that has [lost data](Self::disown_store) is recognized by its former id. Without a store id
+    /// there is no evidence.
     pub(super) fn has_never_joined(&self) -> bool {
         let mut recorded = self.log.committed_membership().membership.stores();
         !self.store.is_none() && recorded.all(|store| ![store, store.next()].contains(&self.store))
@@ -290,7 +296,8 @@ impl<C: TypeConfig> Engine<C> {
         if matches!(joining.purpose, Purpose::Bootstrap { .. }) {
             self.clock.on_peer_clock(from, VoterClock { estimate: who.wall, ..VoterClock::default() });
         }
-        // Another node has finished its handshake first, and the first entry is on its way here, or has arrived.
+        // Another node has finished its handshake first, and the first entry is on its way here, or has
+        // arrived.
         let is_listed = !who.cluster.is_none() && !self.store.is_none() && recipient.store == self.store;
         let has_joined = !self.log.membership().is_empty();
         if (is_listed || has_joined) && matches!(joining.purpose, Purpose::Bootstrap { .. }) {
@@ -364,8 +371,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Bootstraps the cluster or starts the change, after a successful handshake. The handshake of another request may
-    /// still be in progress.
+    /// Bootstraps the cluster or starts the change, after a successful handshake. The handshake of another
+    /// request may still be in progress.
     fn join(&mut self, now: Instant, joining: Joining<C>) {
         let Joining { purpose, mut stores, .. } = joining;
         match purpose {
@@ -420,8 +427,8 @@ impl<C: TypeConfig> Engine<C> {
         }
         self.is_loss_revealed = false;
         self.clear_claim();
-        // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry has this
-        // log id.
+        // No leader is ever elected in term 1, because this node campaigns in a later one. So no other entry
+        // has this log id.
         if self.term == 0 {
             self.become_follower(now, 1);
         }
@@ -438,7 +445,8 @@ impl<C: TypeConfig> Engine<C> {
         self.timers.set(Timer::Election, now);
     }
 
-    /// Continues after all nodes have identified themselves. The driver may have to check their schemas first.
+    /// Continues after all nodes have identified themselves. The driver may have to check their schemas
+    /// first.
     fn on_identified(&mut self, now: Instant, joining: Box<Joining<C>>) {
         self.timers.stop(Timer::Join);
         let has_newcomers = matches!(joining.purpose, Purpose::Change { .. }) && !joining.stores.is_empty();

@@ -1,4 +1,5 @@
-//! Keeps lossy codecs from changing memberships: the checks before the leader appends one, and when a follower receives one.
+//! Keeps lossy codecs from changing memberships: the checks before the leader appends one, and when a
+//! follower receives one.
 
 use std::time::Instant;
 
@@ -21,7 +22,8 @@ struct Gate<C: TypeConfig> {
 }
 
 impl<C: TypeConfig> CodecGate<C> {
-    /// Checks the first membership of a change and those that will follow it, while the caller can still get an error.
+    /// Checks the first membership of a change and those that will follow it, while the caller can still get
+    /// an error.
     pub(super) fn check_change(&self, first: &Membership<C>) -> Result<(), String> {
         let Some(gate) = &self.0 else { return Ok(()) };
         std::iter::successors(Some(first.clone()), successor).try_for_each(|step| gate.guard.check(&step))
@@ -29,7 +31,8 @@ impl<C: TypeConfig> CodecGate<C> {
 }
 
 impl<C: TypeConfig> Context<'_, C> {
-    /// Appends a later membership of a change, unless a codec would alter it. A leader with other codecs may have begun the change.
+    /// Appends a later membership of a change, unless a codec would alter it. A leader with other codecs may
+    /// have begun the change.
     pub(super) fn continue_change(&mut self, next: Membership<C>) {
         if let Some(gate) = &mut self.codecs.0 {
             let current = Some(self.log.membership_at().log_id);
@@ -53,7 +56,8 @@ impl<C: TypeConfig> Engine<C> {
         self.codecs = CodecGate(Some(Box::new(Gate { guard, stalled: None })));
     }
 
-    /// Applies [`rejects_membership`](Self::rejects_membership) to the last membership of an append in `term`.
+    /// Applies [`rejects_membership`](Self::rejects_membership) to the last membership of an append in
+    /// `term`.
     #[cold]
     pub(in crate::engine::protocol) fn rejects_entries(
         &mut self,
@@ -71,10 +75,11 @@ impl<C: TypeConfig> Engine<C> {
         latest.is_some_and(|latest| self.rejects_membership(now, from, recipient, latest, is_current))
     }
 
-    /// Reports a membership that lacks ids by which its sender addresses this node, and returns whether to drop it.
+    /// Reports a membership that lacks ids by which its sender addresses this node, and returns whether to
+    /// drop it.
     ///
-    /// Only one that `is_current`, that is effective at an entry of the sender's term, is dropped. An earlier one may precede a
-    /// recovery, which is the remedy for lost ids.
+    /// Only one that `is_current`, that is effective at an entry of the sender's term, is dropped. An earlier
+    /// one may precede a recovery, which is the remedy for lost ids.
     pub(in crate::engine::protocol) fn rejects_membership(
         &mut self,
         now: Instant,

@@ -1,7 +1,9 @@
-//! Lets a change of members that already holds succeed, so that a caller can repeat it after an unknown outcome.
+//! Lets a change of members that already holds succeed, so that a caller can repeat it after an unknown
+//! outcome.
 //!
-//! The leader rejects such a change. That leader may have been deposed, so the caller's node then makes a linearizable read, and
-//! looks at its own membership. Both steps are ordinary requests under the caller's id, whose replies this module takes from the outbox.
+//! The leader rejects such a change. That leader may have been deposed, so the caller's node then makes a
+//! linearizable read, and looks at its own membership. Both steps are ordinary requests under the caller's
+//! id, whose replies this module takes from the outbox.
 
 use std::time::Instant;
 
@@ -71,7 +73,7 @@ impl<C: TypeConfig> Engine<C> {
     fn advance_repetition(&mut self, now: Instant, it: &mut Repetition<C>) -> bool {
         if let Some(position) = self.effects.replies.iter().position(|(id, _)| *id == it.request) {
             match &self.effects.replies[position].1 {
-                Reply::ChangeMembershipFailed(error) if may_hold(error) => {
+                Reply::ChangeMembershipFailed(error) if may_be_in_effect(error) => {
                     it.rejection = Some(error.clone());
                     self.on_read(now, it.request, false);
                 }
@@ -119,7 +121,7 @@ impl<C: TypeConfig> Engine<C> {
 }
 
 /// Whether a leader rejects a change that already holds with `error`.
-fn may_hold<C: TypeConfig>(error: &ChangeMembershipError<C>) -> bool {
+fn may_be_in_effect<C: TypeConfig>(error: &ChangeMembershipError<C>) -> bool {
     use ChangeMembershipError::{AlreadyMember, Empty, UnknownNode, WrongRole};
     matches!(error, Empty | AlreadyMember { .. } | WrongRole { .. } | UnknownNode { .. })
 }

@@ -13,19 +13,22 @@ use super::Progress;
 /// [`on_heartbeat_response`](Self::on_heartbeat_response).
 #[derive(Clone, Debug, Default)]
 pub(in crate::engine) struct Liveness {
-    /// The latest heartbeat round that the peer has acknowledged. It never decreases, and is 0 or above `returned_in`.
+    /// The latest heartbeat round that the peer has acknowledged. It never decreases, and is 0 or above
+    /// `returned_in`.
     acked_round: u64,
-    /// When the peer's lease promise expires, on the leader's clock. It counts from when the heartbeat was sent, so the peer is bound
-    /// for at least as long.
+    /// When the peer's lease promise expires, on the leader's clock. It counts from when the heartbeat was
+    /// sent, so the peer is bound for at least as long.
     lease_until: Option<Instant>,
-    /// If this leader has added the peer under a former member's id: the last heartbeat round that the former member may have
-    /// received. Otherwise 0. It never changes.
+    /// If this leader has added the peer under a former member's id: the last heartbeat round that the former
+    /// member may have received. Otherwise 0. It never changes.
     returned_in: u64,
-    /// Set while a store other than the member's responds under this node id. Meanwhile the peer counts towards no commit.
+    /// Set while a store other than the member's responds under this node id. Meanwhile the peer counts
+    /// towards no commit.
     wrong_store: Option<WrongStore>,
     /// When this leader added the peer to the membership, if it did. It never changes.
     pub(in crate::engine) added_at: Option<Instant>,
-    /// The latest time at which the peer was certainly alive: the send time of a message to which it has responded. It never decreases.
+    /// The latest time at which the peer was certainly alive: the send time of a message to which it has
+    /// responded. It never decreases.
     pub(in crate::engine) contact: Option<Instant>,
     /// The network has reported the peer as unreachable, and it has not responded to a heartbeat since.
     pub(in crate::engine) is_unreachable: bool,
@@ -42,7 +45,8 @@ fingerprint! { Liveness {
 /// A store that responds under a member's node id, but is not the store that the membership names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::engine) struct WrongStore {
-    /// Its cluster, if that differs: then the member's address is wrong. Otherwise the member has lost its data.
+    /// Its cluster, if that differs: then the member's address is wrong. Otherwise the member has lost its
+    /// data.
     pub(in crate::engine) cluster: Option<ClusterId>,
     /// The current heartbeat round when the mismatch was detected.
     pub(in crate::engine::protocol) round: u64,
@@ -66,8 +70,8 @@ impl Liveness {
         self.wrong_store
     }
 
-    /// Records a response to the heartbeat `round`, which began no earlier than `sent`. The leader may rely on the peer's
-    /// promise for `lease` from then.
+    /// Records a response to the heartbeat `round`, which began no earlier than `sent`. The leader may rely
+    /// on the peer's promise for `lease` from then.
     pub(in crate::engine::protocol) fn on_heartbeat_response(
         &mut self,
         round: u64,
@@ -80,8 +84,9 @@ impl Liveness {
         }
         self.is_unreachable = false;
         self.election_timeout_ms = (0 < election_timeout_ms).then_some(election_timeout_ms);
-        // The member's own store responds again, so its address was only wrong for a while. That takes a round after
-        // the mismatch was detected: a response to an earlier one may be the last that a lost store sent.
+        // The member's own store responds again, so its address was only wrong for a while. That takes a
+        // round after the mismatch was detected: a response to an earlier one may be the last that a lost
+        // store sent.
         self.wrong_store = self.wrong_store.filter(|wrong_store| round <= wrong_store.round);
         self.acked_round = self.acked_round.max(round);
         self.contact = self.contact.max(sent);
@@ -108,8 +113,8 @@ impl Liveness {
 
 /// A quiesced peer sends no responses, so these also count the heartbeats of its host.
 impl Progress {
-    /// The time of the latest evidence that the peer is alive: its own response, or its host's heartbeat while it was
-    /// quiesced.
+    /// The time of the latest evidence that the peer is alive: its own response, or its host's heartbeat
+    /// while it was quiesced.
     pub(in crate::engine) fn alive_at(&self, now: Instant) -> Option<Instant> {
         if self.quiescence.is_quiesced() {
             Some(now)
@@ -118,7 +123,8 @@ impl Progress {
         }
     }
 
-    /// Since when nothing has shown the peer alive. It could not respond before the `election`, or before it was added.
+    /// Since when nothing has shown the peer alive. It could not respond before the `election`, or before it
+    /// was added.
     pub(in crate::engine) fn silent_since(&self, now: Instant, election: Instant) -> Instant {
         self.alive_at(now).or(self.liveness.added_at).unwrap_or(election)
     }

@@ -93,8 +93,8 @@ fn window_reopens_gradually_after_rejection() {
     assert_eq!(sizes, [1, 2, 4, 8]);
 }
 
-/// If the same entries are lost each time, say because they are too large, the first retry is immediate. Later ones
-/// back off, up to half a second.
+/// If the same entries are lost each time, say because they are too large, the first retry is immediate.
+/// Later ones back off, up to half a second.
 #[test]
 fn repeated_loss_backs_off() {
     let (start, config) = (start(), ValidConfig::default());
@@ -131,12 +131,13 @@ fn only_first_transmissions_prove_liveness() {
     progress.on_sent(6, 10, 3);
     progress.on_sent(7, 10, 4);
     assert_eq!([6, 6].map(|last| progress.on_matched(last, 0).acked_in_round), [Some(3), None]);
-    // The entry is resent after the peer was reported unreachable, so the acknowledgement may be for the first
-    // copy.
+    // The entry is resent after the peer was reported unreachable, so the acknowledgement may be for the
+    // first copy.
     progress.probe();
     progress.on_sent(7, 10, 9);
     assert_eq!(progress.on_matched(7, 0).acked_in_round, None);
-    // An acknowledgement of inherited entries may predate this leader. A probe proves as much as any other append.
+    // An acknowledgement of inherited entries may predate this leader. A probe proves as much as any other
+    // append.
     let mut inherited = Progress::new(10, 10);
     inherited.on_sent(12, 10, 3);
     assert_eq!([10, 12].map(|last| inherited.on_matched(last, 0).acked_in_round), [None, None]);

@@ -1,14 +1,17 @@
 //! Reads on a new leader that cannot commit, because too few zones are up.
 //!
-//! A new leader does not know which of its inherited entries are committed, so a read waits for its own first entry (thesis 6.4). Without
-//! enough zones that entry never commits. The leader can still learn the highest index that any earlier leader has committed:
+//! A new leader does not know which of its inherited entries are committed, so a read waits for its own first
+//! entry (thesis 6.4). Without enough zones that entry never commits. The leader can still learn the highest
+//! index that any earlier leader has committed:
 //!
 //! * It is the last inherited entry, if that is known to be committed.
-//! * Let P be the term of the last inherited entry. A leader commits new entries only along with one of its own term, and this leader has
-//!   every committed entry, so no leader after P has committed any. A node that led in P or later, and knew the highest index then,
-//!   therefore still knows it. This leader asks all peers for that index, and only such a node responds.
+//! * Let P be the term of the last inherited entry. A leader commits new entries only along with one of its
+//!   own term, and this leader has every committed entry, so no leader after P has committed any. A node that
+//!   led in P or later, and knew the highest index then, therefore still knows it. This leader asks all peers
+//!   for that index, and only such a node responds.
 //!
-//! If that node has crashed, no other can tell whether it acknowledged its last entries, and reads wait for the zones.
+//! If that node has crashed, no other can tell whether it acknowledged its last entries, and reads wait for
+//! the zones.
 
 use crate::engine::features::condition::View;
 use crate::engine::protocol::leader::{Context, Leader};
@@ -17,7 +20,8 @@ use crate::engine::{Engine, fingerprint, millis};
 use crate::message::Body;
 use crate::types::{Index, Term, TypeConfig};
 
-/// The highest index that any leader up to `term` has committed. The leader of `term` records it when it stops leading.
+/// The highest index that any leader up to `term` has committed. The leader of `term` records it when it
+/// stops leading.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct FinalCommit {
     term: Term,
@@ -38,7 +42,8 @@ pub(in crate::engine) enum Inherited {
 }
 
 impl<C: TypeConfig> Leader<C> {
-    /// An index that covers all entries which earlier leaders have committed. `None` while reads must wait for one.
+    /// An index that covers all entries which earlier leaders have committed. `None` while reads must wait
+    /// for one.
     pub(super) fn inherited_index(&self, log: &Log<C>) -> Option<Index> {
         if self.inherited == Inherited::Unneeded || self.term_start() <= log.committed() {
             return Some(self.term_start());

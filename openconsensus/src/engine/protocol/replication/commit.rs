@@ -11,11 +11,12 @@ use crate::message::Body;
 use crate::types::{Index, TypeConfig};
 
 impl<C: TypeConfig> Leader<C> {
-    /// The highest index that is durable on a quorum, on a full voter and in enough zones, given each peer's index by `matched`. See [`durable_in_zones`](Self::durable_in_zones) for
-    /// how a pending request lowers the number of zones.
+    /// The highest index that is durable on a quorum, on a full voter and in enough zones, given each peer's
+    /// index by `matched`. See [`durable_in_zones`](Self::durable_in_zones) for how a pending request lowers
+    /// the number of zones.
     ///
-    /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a quorum of
-    /// followers can commit an entry before the leader has fsynced it (thesis 10.2.1).
+    /// The leader counts its own durable index like any other voter's, and not at all if it is no voter. So a
+    /// quorum of followers can commit an entry before the leader has fsynced it (thesis 10.2.1).
     pub(in crate::engine) fn quorum_matched(
         &self,
         cx: &Context<'_, C>,
@@ -24,7 +25,8 @@ impl<C: TypeConfig> Leader<C> {
         let durable = |id| self.durable_on(cx.id, &cx.log, id, &matched);
         let membership = cx.log.membership();
         let mut index = membership.quorum_value(durable);
-        // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal of the only node that has them.
+        // Witnesses may form a quorum. They would then purge entries that no state has, or commit the removal
+        // of the only node that has them.
         let voters = || membership.voters().iter().chain(membership.outgoing_voters()).copied();
         if membership.has_witness() && !voters().any(|id| index <= durable(id) && !membership.is_witness(id))
         {
@@ -33,7 +35,8 @@ impl<C: TypeConfig> Leader<C> {
         if membership.commit_zones() <= 1 { index } else { index.min(self.durable_in_zones(cx, &durable)) }
     }
 
-    /// Whether a quorum has an entry of this term. Zones or witnesses may still keep that entry from committing.
+    /// Whether a quorum has an entry of this term. Zones or witnesses may still keep that entry from
+    /// committing.
     pub(in crate::engine) fn has_term_on_quorum(&self, own: C::NodeId, log: &Log<C>) -> bool {
         let has_term = |id| self.term_start() <= self.durable_on(own, log, id, Progress::matched);
         self.term_start() <= log.committed() || log.membership().is_quorum(has_term)
@@ -56,7 +59,8 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit index.
+    /// A cheap necessary condition for a commit: with several voters, some peer must be beyond the commit
+    /// index.
     pub(in crate::engine) fn may_commit(&self, log: &Log<C>) -> bool {
         self.peers.values().any(|peer| log.committed() < peer.matched())
             || log.membership().voters().len() == 1
@@ -67,8 +71,8 @@ impl<C: TypeConfig> Leader<C> {
             return;
         }
         let index = self.quorum_matched(cx, Progress::matched);
-        // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them
-        // (thesis 3.6.2).
+        // Only entries of the leader's own term are committed by counting replicas. Earlier entries commit
+        // with them (thesis 3.6.2).
         if cx.log.committed() < index && self.term_start() <= index {
             cx.commit_to(index);
         }
@@ -83,16 +87,18 @@ impl<C: TypeConfig> Leader<C> {
 }
 
 impl<C: TypeConfig> Engine<C> {
-    /// Lets a leader wait up to `delay`, and at most half a heartbeat interval, for an append that carries its new commit index. That
-    /// saves a third of the messages of consecutive writes, and followers apply that much later. The default is no delay.
+    /// Lets a leader wait up to `delay`, and at most half a heartbeat interval, for an append that carries
+    /// its new commit index. That saves a third of the messages of consecutive writes, and followers apply
+    /// that much later. The default is no delay.
     ///
-    /// The leader never delays the commit of its term's first entry or of a membership, nor one that a forwarded write
-    /// or read awaits.
+    /// The leader never delays the commit of its term's first entry or of a membership, nor one that a
+    /// forwarded write or read awaits.
     pub fn delay_commits(&mut self, delay: Duration) {
         self.commit_delay = delay;
     }
 
-    /// Sends the commit index to the peers that have not received it in an append, or sets the timer for that.
+    /// Sends the commit index to the peers that have not received it in an append, or sets the timer for
+    /// that.
     pub(in crate::engine::protocol) fn announce_commit(&mut self, now: Instant) {
         let may_delay = !self.commit_delay.is_zero();
         let Some((leader, mut cx)) = self.leading() else { return };

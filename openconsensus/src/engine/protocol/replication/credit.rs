@@ -1,5 +1,5 @@
-//! Credit for catch-up. On a host, a leader sends a peer committed entries only as far as the host allows, because the groups share
-//! that peer's link and disk. New entries need no credit.
+//! Credit for catch-up. On a host, a leader sends a peer committed entries only as far as the host allows,
+//! because the groups share that peer's link and disk. New entries need no credit.
 
 use std::time::Instant;
 
@@ -11,8 +11,8 @@ use crate::types::{Index, TypeConfig};
 pub(in crate::engine::protocol) struct Credit {
     /// What the host has granted.
     granted: u64,
-    /// The size of the entries that were committed while the peer lagged. A peer that keeps up would have got them without credit. So
-    /// each grant shrinks the lag, however high the load is.
+    /// The size of the entries that were committed while the peer lagged. A peer that keeps up would have got
+    /// them without credit. So each grant shrinks the lag, however high the load is.
     earned: u64,
     /// The commit index that `earned` includes, while the peer lags.
     earned_upto: Option<Index>,

@@ -31,7 +31,8 @@ impl<C: TypeConfig> Engine<C> {
         if self.is_resting() {
             self.schedule_report(now);
         } else {
-            // Restart it on receipt, not after the local fsync: a slow disk must not be mistaken for a failed leader.
+            // Restart it on receipt, not after the local fsync: a slow disk must not be mistaken for a failed
+            // leader.
             self.restart_election_timer(now);
         }
         self.end_waking(now);
@@ -54,7 +55,8 @@ impl<C: TypeConfig> Engine<C> {
         policy.note_leader(&node, leader);
     }
 
-    /// For a quiesced follower, a heartbeat of the leader's host prolongs leader stickiness. It renews no lease promise.
+    /// For a quiesced follower, a heartbeat of the leader's host prolongs leader stickiness. It renews no
+    /// lease promise.
     pub(in crate::engine) fn on_leader_host_heartbeat(&mut self, at: Instant) {
         if let Role::Follower(Some(contact)) = &mut self.role
             && self.quiescence.is_quiesced()
@@ -72,7 +74,8 @@ impl<C: TypeConfig> Engine<C> {
         commit: Index,
     ) {
         self.record_leader_contact(now, from);
-        // `Message::check` has checked that the entries follow `prev` and have no term above that of the message.
+        // `Message::check` has checked that the entries follow `prev` and have no term above that of the
+        // message.
         let committed = self.log.committed();
         let overlap = committed.saturating_sub(prev.index).min(entries.len() as u64);
         let committed_prefix = entries.iter().take(overlap as usize).map(|entry| entry.log_id);
@@ -104,10 +107,10 @@ impl<C: TypeConfig> Engine<C> {
 
     /// Whether an entry that the leader has `named` contradicts a committed one. This node then stops.
     ///
-    /// A leader has every committed entry (Leader Completeness, Raft paper 5.4), and its messages name entries of its
-    /// own log. A contradiction therefore means that one of the two nodes has lost data, or that they belong to
-    /// different clusters. Following that leader would undo acknowledged writes, and ignoring it would let it continue
-    /// with other followers.
+    /// A leader has every committed entry (Leader Completeness, Raft paper 5.4), and its messages name
+    /// entries of its own log. A contradiction therefore means that one of the two nodes has lost data, or
+    /// that they belong to different clusters. Following that leader would undo acknowledged writes, and
+    /// ignoring it would let it continue with other followers.
     #[inline]
     fn finds_conflict(
         &mut self,
@@ -122,7 +125,8 @@ impl<C: TypeConfig> Engine<C> {
         true
     }
 
-    /// Appends the entries that the log lacks. Truncates only at an entry whose term conflicts (Raft paper, 5.3).
+    /// Appends the entries that the log lacks. Truncates only at an entry whose term conflicts (Raft paper,
+    /// 5.3).
     fn append_from_leader(&mut self, entries: Entries<C>) {
         let is_new = |entry: &&crate::Entry<C>| !self.log.contains(entry.log_id);
         let Some(first_new) = entries.iter().find(is_new).map(|entry| entry.log_id.index) else { return };
@@ -141,8 +145,9 @@ impl<C: TypeConfig> Engine<C> {
         self.counters.truncations += 1;
     }
 
-    /// Acknowledges the prefix up to `matched` once it is durable, and commits within that prefix. The append has
-    /// proved only that prefix equal to the leader's log. Later entries may be left over from another leader.
+    /// Acknowledges the prefix up to `matched` once it is durable, and commits within that prefix. The append
+    /// has proved only that prefix equal to the leader's log. Later entries may be left over from another
+    /// leader.
     fn acknowledge(&mut self, leader: C::NodeId, matched: Index, commit: Index) {
         let until = self.writes.of_entry(matched, &self.log).max(self.writes.of_hard_state());
         let result = AppendResult::Matched { matched };
@@ -172,8 +177,8 @@ impl<C: TypeConfig> Engine<C> {
         self.advance_probation(now, from, commit.index);
     }
 
-    /// A quiesce request is a heartbeat in which `last` is both `commit` and `matched`. Its acceptance is a heartbeat
-    /// response that promises no lease, so a quiesced leader's lease runs out.
+    /// A quiesce request is a heartbeat in which `last` is both `commit` and `matched`. Its acceptance is a
+    /// heartbeat response that promises no lease, so a quiesced leader's lease runs out.
     pub(in crate::engine::protocol) fn on_quiesce_request(
         &mut self,
         now: Instant,
@@ -223,10 +228,11 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Adopts the leader's commit index if the log contains that entry, and hence its whole prefix (Log Matching).
+    /// Adopts the leader's commit index if the log contains that entry, and hence its whole prefix (Log
+    /// Matching).
     fn adopt_commit(&mut self, commit: LogId) {
-        // A demoted node may have led since that entry, and have the newest log. It must stay electable until this
-        // leader's appends show that a quorum has a newer one.
+        // A demoted node may have led since that entry, and have the newest log. It must stay electable until
+        // this leader's appends show that a quorum has a newer one.
         let last_term = self.log.last().term;
         if commit.term < last_term && last_term < self.term && !self.log.membership().is_voter(self.id) {
             return;

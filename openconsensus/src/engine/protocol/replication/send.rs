@@ -11,15 +11,15 @@ use crate::entries::Entries;
 use crate::message::{AppendResult, Body};
 use crate::types::{LogId, TypeConfig};
 
-/// A log read may take this many times as long as the previous one before it is repeated. On a slow disk it waits for the
-/// repeats of that one, and each further repeat would delay the next read.
+/// A log read may take this many times as long as the previous one before it is repeated. On a slow disk it
+/// waits for the repeats of that one, and each further repeat would delay the next read.
 const READ_TIME_FACTOR: u32 = 4;
 
 impl<C: TypeConfig> Leader<C> {
     /// Sends each peer the entries that it lacks, as far as flow control allows.
     pub(in crate::engine::protocol) fn replicate(&mut self, cx: &mut Context<'_, C>, now: Instant) {
-        // A learner with a later term in its log than all remaining voters could block elections: it never campaigns,
-        // and would deny its vote to a candidate whose uncommitted membership promotes it.
+        // A learner with a later term in its log than all remaining voters could block elections: it never
+        // campaigns, and would deny its vote to a candidate whose uncommitted membership promotes it.
         let serves_learners = self.has_term_on_quorum(cx.id, &cx.log);
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.quiescence.is_absent()) {
             if serves_learners || cx.log.membership().is_voter(*peer) {
@@ -28,8 +28,8 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Sends an empty append to each peer with an overdue append. The response shows whether the entries must be
-    /// resent.
+    /// Sends an empty append to each peer with an overdue append. The response shows whether the entries must
+    /// be resent.
     pub(in crate::engine::protocol) fn probe_overdue_appends(&mut self, cx: &mut Context<'_, C>) {
         for (peer, progress) in self.peers.iter_mut().filter(|(_, peer)| !peer.quiescence.is_absent()) {
             if progress.is_overdue() {
@@ -68,7 +68,8 @@ impl<C: TypeConfig> Leader<C> {
             AppendResult::Conflict { rejected, hint } => {
                 if progress.on_conflict(now, rejected, cx.config.heartbeat_interval_ms()) {
                     let at = hint.index.min(rejected.saturating_sub(1));
-                    // If the logs match only before the purged entry, setting `next` to that entry triggers a snapshot.
+                    // If the logs match only before the purged entry, setting `next` to that entry triggers a
+                    // snapshot.
                     let matching = cx.log.last_not_above(at, hint.term);
                     progress.probe_from(matching.map_or(purged, |id| id.index + 1));
                     if hint.index == 0 && progress.first_snapshot == FirstSnapshot::Undecided {
@@ -81,12 +82,13 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// Handles a peer that has just started or woken. Appends in flight to it may be lost, so the leader probes now
-    /// instead of at the next heartbeat.
+    /// Handles a peer that has just started or woken. Appends in flight to it may be lost, so the leader
+    /// probes now instead of at the next heartbeat.
     pub(in crate::engine::protocol) fn on_awake(&mut self, cx: &mut Context<'_, C>, peer: C::NodeId) {
         let Some(progress) = self.peers.get_mut(&peer).filter(|it| 0 < it.inflight_appends()) else { return };
         match (progress.state(), cx.log.log_id_at(progress.next() - 1)) {
-            // It keeps pipelining. Otherwise the first acknowledgement would have all later appends sent again.
+            // It keeps pipelining. Otherwise the first acknowledgement would have all later appends sent
+            // again.
             (ProgressState::Replicate, Some(prev)) => {
                 cx.append_to(self.round, peer, progress, prev, Entries::empty());
             }
@@ -124,8 +126,8 @@ impl<C: TypeConfig> Leader<C> {
         }
         let window_bytes = progress.window_bytes(now, cx.config);
         let Some(window_bytes) = window_bytes.and_then(|bytes| cx.ration(progress, bytes)) else { return };
-        // The peer may have advanced and the log may have been truncated since the read began. Send only entries that
-        // are still current.
+        // The peer may have advanced and the log may have been truncated since the read began. Send only
+        // entries that are still current.
         let entries = entries.slice(next..cx.log.last().index + 1).limit_bytes(window_bytes);
         let is_current = entries.first().is_some_and(|first| first.index == next)
             && entries.iter().all(|entry| cx.log.contains(entry.log_id));
@@ -136,7 +138,8 @@ impl<C: TypeConfig> Leader<C> {
 }
 
 impl<C: TypeConfig> Context<'_, C> {
-    /// Sends one append, if there is one to send and flow control allows it. Returns whether another may follow.
+    /// Sends one append, if there is one to send and flow control allows it. Returns whether another may
+    /// follow.
     fn send_next(&mut self, now: Instant, round: u64, peer: C::NodeId, progress: &mut Progress) -> bool {
         let next = progress.next();
         let is_probe = *progress.state() == ProgressState::Probe;
@@ -190,8 +193,8 @@ impl<C: TypeConfig> Context<'_, C> {
 
     /// Requests entries that are no longer in memory. `on_log_read` validates the result, which may be stale.
     ///
-    /// A read may hang, so the leader repeats it after the stall timeout, and whenever the wait has doubled. It may also
-    /// be only slow, so all attempts share an id, and the first result counts.
+    /// A read may hang, so the leader repeats it after the stall timeout, and whenever the wait has doubled.
+    /// It may also be only slow, so all attempts share an id, and the first result counts.
     fn read_for_peer(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress, bytes_max: u64) {
         let id = match &mut progress.log_read {
             Some(read) if now < read.repeat_at => return,
@@ -217,8 +220,8 @@ impl<C: TypeConfig> Context<'_, C> {
         self.effects.reads.push(LogRead { id, range, bytes_max });
     }
 
-    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is unresponsive or removed. A witness or a
-    /// diverged leader has no state for a full peer.
+    /// Sends a snapshot to a peer that needs purged entries or a first snapshot, unless the peer is
+    /// unresponsive or removed. A witness or a diverged leader has no state for a full peer.
     fn send_snapshot(&mut self, now: Instant, peer: C::NodeId, progress: &mut Progress) {
         if progress.removal_deadline.is_some()
             || progress.first_snapshot.is_after(self.snapshots.stored().index)

@@ -8,7 +8,8 @@ use crate::engine::protocol::progress::{Progress, ProgressState};
 use crate::engine::{SnapshotEffect, millis};
 use crate::types::TypeConfig;
 
-/// Up to this many nodes, a leader also deduplicates the forwarded requests of forgotten ones, whose ids may return.
+/// Up to this many nodes, a leader also deduplicates the forwarded requests of forgotten ones, whose ids may
+/// return.
 const FORWARDERS_MAX: usize = 256;
 
 impl<C: TypeConfig> Leader<C> {
@@ -37,8 +38,8 @@ impl<C: TypeConfig> Leader<C> {
         let last = cx.log.last().index;
         let is_own_change = self.term_start() <= at.log_id.index;
         for id in at.membership.nodes().keys().filter(|id| **id != cx.id) {
-            // A node that was removed and added again may be another machine, or have lost its log. Its earlier
-            // acknowledgements are void.
+            // A node that was removed and added again may be another machine, or have lost its log. Its
+            // earlier acknowledgements are void.
             let is_readded = self.peers.get(id).is_some_and(|progress| progress.removal_deadline.is_some());
             if is_readded {
                 discard_snapshot(cx.effects, self.peers.take(|peer, _| peer == id));
@@ -51,7 +52,8 @@ impl<C: TypeConfig> Leader<C> {
                 cx.effects.messages.retain(|(peer, _)| peer != id);
                 Progress::of_returned(at.log_id.index, last, self.round)
             } else {
-                // Responses to appends for the node's earlier incarnation, or from earlier leaders, may still arrive.
+                // Responses to appends for the node's earlier incarnation, or from earlier leaders, may still
+                // arrive.
                 let sent = if is_readded { last } else { self.term_start() - 1 };
                 Progress::new(last, sent)
             };
@@ -60,7 +62,8 @@ impl<C: TypeConfig> Leader<C> {
         }
     }
 
-    /// A forgotten node must not receive this membership: its own record of its store keeps it from joining again.
+    /// A forgotten node must not receive this membership: its own record of its store keeps it from joining
+    /// again.
     fn drop_forgotten_peers(&mut self, cx: &mut Context<'_, C>) {
         let is_forgotten = |id: &C::NodeId| may_have_forgotten(cx.config, cx.log.membership(), *id);
         while let Some(progress) = self.peers.take(|id, _| is_forgotten(id)) {
@@ -72,9 +75,11 @@ impl<C: TypeConfig> Leader<C> {
         self.rejected_transfers.retain(|id, _| !is_forgotten(id));
     }
 
-    /// Stops tracking removed nodes that have been sent their committed removal, or whose grace period has expired.
+    /// Stops tracking removed nodes that have been sent their committed removal, or whose grace period has
+    /// expired.
     ///
-    /// It also drops one that would need a snapshot. Without heartbeats, that node soon asks whether it was removed.
+    /// It also drops one that would need a snapshot. Without heartbeats, that node soon asks whether it was
+    /// removed.
     pub(in crate::engine::protocol) fn drop_removed_peers(&mut self, cx: &mut Context<'_, C>, now: Instant) {
         let (committed, removed_at) = (cx.log.committed(), cx.log.membership_at().log_id.index);
         if committed < removed_at {

@@ -1,6 +1,7 @@
 //! The snapshot from which an empty peer starts, if the state machine avoids a replay.
 //!
-//! The peer may run a build whose `apply` or initial state differs, and would then get another state from the same log.
+//! The peer may run a build whose `apply` or initial state differs, and would then get another state from the
+//! same log.
 
 use std::time::Instant;
 
@@ -46,7 +47,8 @@ impl<C: TypeConfig> Engine<C> {
             return false;
         };
         let stored = self.snapshots.stored().index;
-        // A state that is stored once removes an unused snapshot, and would build one after another for a peer that is down.
+        // A state that is stored once removes an unused snapshot, and would build one after another for a
+        // peer that is down.
         let patience_ms = 2 * self.config.election_timeout_ms_max();
         leader
             .peers
@@ -69,8 +71,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Ends the wait of the peers that need no more than the entries up to `tried`, after a build of those has ended or stalled. They
-    /// get the stored snapshot, or else the log.
+    /// Ends the wait of the peers that need no more than the entries up to `tried`, after a build of those
+    /// has ended or stalled. They get the stored snapshot, or else the log.
     pub(in crate::engine::protocol) fn settle_first_snapshots(&mut self, tried: Index) {
         let Role::Leader(leader) = &mut self.role else { return };
         let stored = self.snapshots.stored().index;

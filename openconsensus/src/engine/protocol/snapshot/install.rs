@@ -13,8 +13,9 @@ pub(in crate::engine) struct Installing<C: TypeConfig> {
     id: SnapshotId,
     pub(in crate::engine) request: RequestId,
     pub(super) snapshot: InstallSnapshot<C>,
-    /// The write that must be durable before the installation starts, or `None` once it has started. Entries that
-    /// conflict with the snapshot must be gone before it becomes current, or a crash would bring them back.
+    /// The write that must be durable before the installation starts, or `None` once it has started. Entries
+    /// that conflict with the snapshot must be gone before it becomes current, or a crash would bring them
+    /// back.
     after: Option<WriteId>,
 }
 
@@ -61,7 +62,8 @@ impl<C: TypeConfig> Engine<C> {
             return self.reply(request, Reply::InstallFinished(response));
         }
         if let Some(named) = self.contradicted_at {
-            // The snapshot hides the entries that differ, and would replace what may be the only copy of acknowledged writes.
+            // The snapshot hides the entries that differ, and would replace what may be the only copy of
+            // acknowledged writes.
             self.stop_for_conflict(now, named, unverifiable_snapshot(snapshot.leader, named));
             return self.reply(request, self.install_rejection());
         }
@@ -80,8 +82,8 @@ impl<C: TypeConfig> Engine<C> {
             return self.reply(request, self.install_rejection());
         }
         if let Some(installing) = &self.snapshots.installing {
-            // The sender has abandoned the previous snapshot. If that is being installed, cancel it and reject this
-            // one: the leader will retry.
+            // The sender has abandoned the previous snapshot. If that is being installed, cancel it and
+            // reject this one: the leader will retry.
             let obsolete = installing.id;
             let is_begun = installing.after.is_none();
             if is_begun {
@@ -93,8 +95,8 @@ impl<C: TypeConfig> Engine<C> {
         self.prepare_install(request, snapshot);
     }
 
-    /// Returns whether a snapshot of an earlier leader is being installed. No more of its data will come, so this
-    /// cancels the transfer. The installation still finishes if it has all data.
+    /// Returns whether a snapshot of an earlier leader is being installed. No more of its data will come, so
+    /// this cancels the transfer. The installation still finishes if it has all data.
     pub(in crate::engine::protocol) fn end_earlier_transfer(&mut self) -> bool {
         let Some(installing) = &self.snapshots.installing else { return false };
         let is_earlier = installing.snapshot.term < self.term;
@@ -124,8 +126,8 @@ impl<C: TypeConfig> Engine<C> {
     fn prepare_install(&mut self, request: RequestId, snapshot: InstallSnapshot<C>) {
         let last = snapshot.meta.last;
         if last.index <= self.log.last().index && !self.log.contains(last) {
-            // The log has a different entry where the snapshot ends. That entry and all after it are stale (Raft paper,
-            // section 7).
+            // The log has a different entry where the snapshot ends. That entry and all after it are stale
+            // (Raft paper, section 7).
             self.truncate(last.index);
         }
         let after = Some(self.writes.of_all(&self.log));

@@ -19,8 +19,8 @@ const UNUSED_TIMEOUTS: u64 = 2 << DOUBLINGS_MAX;
 /// The snapshot of a durable state. [`Snapshots::last`] is that of the latest flush if that is later.
 #[derive(Clone, Debug)]
 pub(super) struct OnDemand {
-    /// The last entry of the stored snapshot. [`LogId::ZERO`] if there was no readable one, which still gets a
-    /// removal, and `None` after a removal.
+    /// The last entry of the stored snapshot. [`LogId::ZERO`] if there was no readable one, which still gets
+    /// a removal, and `None` after a removal.
     stored: Option<LogId>,
     /// When it expires. One from before the start expires once the log is purged beyond it.
     expires: Option<Instant>,
@@ -30,7 +30,8 @@ pub(super) struct OnDemand {
     is_kept: bool,
     /// The next request for a snapshot is the application's.
     keeps_next: bool,
-    /// The entry that a flush must cover before the removal, because the log may be purged up to the snapshot.
+    /// The entry that a flush must cover before the removal, because the log may be purged up to the
+    /// snapshot.
     unflushed: Option<Index>,
     /// The write that purges the log up to an installed snapshot. Until it is durable, recovery needs the
     /// snapshot to tell that the state is ahead of the log for a good reason.
@@ -79,8 +80,8 @@ impl<C: TypeConfig> Snapshots<C> {
             .find(|last| purged <= *last)
     }
 
-    /// Whether no snapshot continues the log, and builds keep failing. A long build does not count: a successor's would
-    /// take as long.
+    /// Whether no snapshot continues the log, and builds keep failing. A long build does not count: a
+    /// successor's would take as long.
     pub(in crate::engine) fn cannot_build(&self, purged: Index, now: Instant) -> bool {
         let backoff = self.on_demand.as_ref().map_or(&self.backoff, |on_demand| &on_demand.backoff);
         self.stored().index < purged && 1 < backoff.failures && !backoff.has_ended(now)
@@ -151,7 +152,8 @@ impl<C: TypeConfig> Engine<C> {
         self.snapshots.on_demand.as_ref().is_some_and(|on_demand| on_demand.removal == Some(id))
     }
 
-    /// Whether a snapshot that will expire needs a flush first. That comes at once, while the disk still has space.
+    /// Whether a snapshot that will expire needs a flush first. That comes at once, while the disk still has
+    /// space.
     pub(in crate::engine) fn needs_flush_for_removal(&self) -> bool {
         let purged = self.log.purged().index;
         self.snapshots.on_demand.as_ref().is_some_and(|it| it.is_expiring(purged) && it.unflushed.is_some())

@@ -81,7 +81,8 @@ fn in_session(entry: &Entry<U64>) -> &SessionCommand<U64> {
     in_session
 }
 
-/// Sessions begin throughout. Their writes are repeated, reordered and sometimes invalid, and the time may stand still or go back.
+/// Sessions begin throughout. Their writes are repeated, reordered and sometimes invalid, and the time may
+/// stand still or go back.
 fn random_log(rng: &mut Rng, entries: Index) -> Entries<U64> {
     let (mut log, mut seconds) = (Vec::new(), 10_000_u64);
     let mut sessions = vec![(SessionId::default(), 0_u64)];

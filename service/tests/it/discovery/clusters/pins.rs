@@ -132,7 +132,8 @@ async fn pin_is_no_permission_to_fence_a_cluster_that_serves() {
     assert_does_not_start(pinned(&pods, 3, &all, new)).await;
     pinned(&pods, 3, &[3], new).start().await.unwrap().shutdown().await;
 
-    // It has served, so no list stops it. It must fence nothing, also after a restart in an outage of the others.
+    // It has served, so no list stops it. It must fence nothing, also after a restart in an outage of the
+    // others.
     for is_down in [false, true] {
         pods.stop((0..3).filter(|_| is_down)).await;
         pods.spawn(3, pinned(&pods, 3, &all, new));

@@ -1,4 +1,5 @@
-//! Checks that at most one cluster serves, for every placement of restored, recovered and unrelated clusters on one list.
+//! Checks that at most one cluster serves, for every placement of restored, recovered and unrelated clusters
+//! on one list.
 
 use std::collections::BTreeSet;
 

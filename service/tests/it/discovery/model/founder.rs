@@ -1,7 +1,8 @@
-//! Checks that a cluster which began with one node never gets a second history, whichever nodes lose their disks or start first.
+//! Checks that a cluster which began with one node never gets a second history, whichever nodes lose their
+//! disks or start first.
 //!
-//! A node keeps its command when it is wiped. An operator may change the first node's command while that node has data,
-//! and undoes a change with which it does not start.
+//! A node keeps its command when it is wiped. An operator may change the first node's command while that node
+//! has data, and undoes a change with which it does not start.
 
 use std::collections::{BTreeMap, BTreeSet};
 

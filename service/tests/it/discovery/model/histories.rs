@@ -1,11 +1,13 @@
-//! Checks the guards over random histories of the runbook's operations, with stale lists and any order of boots.
+//! Checks the guards over random histories of the runbook's operations, with stale lists and any order of
+//! boots.
 //!
 //! 1. A client with one cluster's endpoints is never served by another.
 //! 2. A cluster that no operator has replaced serves on each of its members, once their machines are up.
 //!
-//! Each history runs twice. With pinned nodes and clients, both properties must always hold. Without pins, [`Limit`]
-//! lists the histories in which no rule can have both. Raft is reduced to who has a quorum, the network works, and a
-//! round of probes is one step. `SEEDS` sets the number of histories, and `SEED` selects one.
+//! Each history runs twice. With pinned nodes and clients, both properties must always hold. Without pins,
+//! [`Limit`] lists the histories in which no rule can have both. Raft is reduced to who has a quorum, the
+//! network works, and a round of probes is one step. `SEEDS` sets the number of histories, and `SEED` selects
+//! one.
 
 mod operations;
 mod oracle;

@@ -1,7 +1,8 @@
 //! Checks the guarantee of readiness in every state that a rollout of three machines can reach.
 //!
-//! An orchestrator restarts, wipes, moves or replaces each machine in turn, whenever all are ready, and may get the new one wrong.
-//! The nodes follow the real rules of joining, readiness and autopilot. Raft is reduced to a membership and to who has the log.
+//! An orchestrator restarts, wipes, moves or replaces each machine in turn, whenever all are ready, and may
+//! get the new one wrong. The nodes follow the real rules of joining, readiness and autopilot. Raft is
+//! reduced to a membership and to who has the log.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
@@ -29,7 +30,8 @@ fn exception_for_ordered_starts_would_break_the_promise() {
     explore_all(Bounds { has_exception: true, ..Bounds::REPEATED }).unwrap_err();
 }
 
-/// The others overlap with these. They name the cause, and hold beside nodes of releases that report no links.
+/// The others overlap with these. They name the cause, and hold beside nodes of releases that report no
+/// links.
 #[test]
 #[ignore = "needs some seconds"]
 fn six_objections_are_each_needed() {
@@ -465,7 +467,8 @@ impl State {
         Some(self.with_voters(decision.voters(&view), &removed))
     }
 
-    /// An operator may or may not remove a member that the rollout has replaced, and correct the address of one that has moved.
+    /// An operator may or may not remove a member that the rollout has replaced, and correct the address of
+    /// one that has moved.
     fn operator_steps(&self) -> impl Iterator<Item = Self> {
         self.members.nodes.iter().filter_map(|(id, known)| {
             match self.machines.iter().find(|machine| machine.id == *id) {

@@ -1,8 +1,8 @@
-//! Checks that no start harms a serving cluster: one or two processes start beside it, with each kind of directory, address and
-//! list, and all take their steps in every order.
+//! Checks that no start harms a serving cluster: one or two processes start beside it, with each kind of
+//! directory, address and list, and all take their steps in every order.
 //!
-//! The processes follow the real rules of restored nodes, copies, rivals and joining. Raft is reduced to who knows a leader. The
-//! network works, and a round of probes is one step.
+//! The processes follow the real rules of restored nodes, copies, rivals and joining. Raft is reduced to who
+//! knows a leader. The network works, and a round of probes is one step.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -305,7 +305,8 @@ fn check(before: &[Process], after: &[Process]) -> Result<(), String> {
         let is_second = |other: &Process| {
             let theirs = other.report(Guards::All);
             let is_twin = (&theirs.cluster_id, theirs.id) == (&own.cluster_id, own.id);
-            // A cluster that the members do not list takes no clients from them, unless it was started as one.
+            // A cluster that the members do not list takes no clients from them, unless it was started as
+            // one.
             let is_apart = new.has_served
                 && new.directory == Directory::Unrelated
                 && !lists_mostly_members
@@ -324,8 +325,8 @@ fn check(before: &[Process], after: &[Process]) -> Result<(), String> {
     Ok(())
 }
 
-/// A member finds a copy of itself that does not look for it. Either both claim one address, or the member is a sole
-/// voter that has moved, or lacks a majority of its list.
+/// A member finds a copy of itself that does not look for it. Either both claim one address, or the member is
+/// a sole voter that has moved, or lacks a majority of its list.
 fn is_beyond_the_promise(world: &[Process]) -> bool {
     let live = &world[0];
     let is_blind = |stray: &&Process| {
@@ -354,7 +355,8 @@ fn explore(start: Vec<Process>, guards: Guards) -> Result<Vec<Vec<Process>>, Str
     Ok(ends)
 }
 
-/// The oracle for the end: all members serve, and no two processes with one identity do if either can find the other.
+/// The oracle for the end: all members serve, and no two processes with one identity do if either can find
+/// the other.
 fn check_end(world: &[Process]) -> Result<(), String> {
     if world.iter().any(|process| process.is_live() && !process.serves()) && !is_beyond_the_promise(world) {
         return Err(format!("a member stops serving for good: {world:?}"));
@@ -378,7 +380,8 @@ fn check_end(world: &[Process]) -> Result<(), String> {
     }
 }
 
-/// Three voters, of which one may be down or restarting, also during an election. And a sole voter, which may have moved.
+/// Three voters, of which one may be down or restarting, also during an election. And a sole voter, which may
+/// have moved.
 fn clusters() -> Vec<Vec<Process>> {
     let member = |id: usize| Process {
         stage: Stage::Open,

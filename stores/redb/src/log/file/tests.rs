@@ -220,8 +220,8 @@ fn large_purge_is_swept_in_batches() {
     assert_eq!(stored(&log), 1);
 }
 
-/// Zeroes each used page of a killed log in turn, and opens it. Returns how often it was rejected, and how often it
-/// opened without its last entry.
+/// Zeroes each used page of a killed log in turn, and opens it. Returns how often it was rejected, and how
+/// often it opened without its last entry.
 fn open_with_each_page_zeroed(is_sealed: bool) -> (usize, usize) {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(&dir.path().join("log.redb")).unwrap();

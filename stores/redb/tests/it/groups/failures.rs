@@ -18,8 +18,8 @@ use crate::helpers::{copy_of, files_of, numbered};
 const RUNS: TableDefinition<'static, (), u64> = TableDefinition::new("runs");
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Counts the batches of each group. Blocks the writer in group 0, and fails in three different ways in groups 2, 4 and
-/// 6.
+/// Counts the batches of each group. Blocks the writer in group 0, and fails in three different ways in
+/// groups 2, 4 and 6.
 struct Faulty {
     entered: Sender<()>,
     released: Receiver<()>,

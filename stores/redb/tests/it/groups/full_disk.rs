@@ -37,7 +37,8 @@ fn removal_on_a_nearly_full_disk_is_crash_safe() {
     assert!(0 < kept && 0 < removed, "{kept} kept, {removed} removed");
 }
 
-/// The log takes the disk in segments, and so can leave less than the reserve. Only snapshots let the groups purge it.
+/// The log takes the disk in segments, and so can leave less than the reserve. Only snapshots let the groups
+/// purge it.
 #[test]
 fn small_snapshot_may_use_the_reserve_and_a_large_one_may_not() {
     let dir = tempfile::tempdir().unwrap();

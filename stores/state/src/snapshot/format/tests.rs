@@ -54,8 +54,8 @@ fn raw_frames_reproduce_file() {
 fn file_layout_matches_format() {
     let file = file(&[7, 8]);
     assert_eq!(file[..16], *b"OCSNAP\r\n\x03\0\0\0\x11\0\0\0");
-    // The cluster name, the last entry, its time, the membership's log id, and the membership: five empty lists, no
-    // cluster id and no stores.
+    // The cluster name, the last entry, its time, the membership's log id, and the membership: five empty
+    // lists, no cluster id and no stores.
     assert_eq!(file[16..33], *b"\x04test\x03\x46\0\0\0\0\0\0\0\0\0\0");
     assert_eq!(file[33..37], crc32fast::hash(&file[..33]).to_le_bytes());
     assert_eq!(file[37..41], [2, 0, 0, 0]);

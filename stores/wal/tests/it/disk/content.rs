@@ -27,8 +27,8 @@ pub(super) struct Content {
     uncertain: BTreeMap<usize, Vec<Version>>,
     /// The unsynced file lengths, oldest first.
     lengths: Vec<(Time, usize)>,
-    /// The sectors that the next fsync writes. As on Linux, a failed fsync clears this set, so a later successful fsync
-    /// does not make them durable.
+    /// The sectors that the next fsync writes. As on Linux, a failed fsync clears this set, so a later
+    /// successful fsync does not make them durable.
     dirty: BTreeSet<usize>,
     /// Whether the next fsync must make the length durable.
     is_length_dirty: bool,
@@ -86,7 +86,8 @@ impl Content {
     pub(super) fn sync(&mut self) {
         let len = if self.is_length_dirty { self.cached.len() } else { self.durable.len() };
         let durable = Arc::make_mut(&mut self.durable);
-        // Dirty sectors may lie beyond a length that a failed fsync did not persist. Extend the file to cover them.
+        // Dirty sectors may lie beyond a length that a failed fsync did not persist. Extend the file to cover
+        // them.
         let needed = self.dirty.last().map_or(0, |last| ((last + 1) * SECTOR).min(self.cached.len()));
         resize(durable, len.max(needed));
         for sector in std::mem::take(&mut self.dirty) {

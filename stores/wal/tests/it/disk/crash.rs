@@ -70,8 +70,8 @@ impl Survival {
     }
 }
 
-/// Chooses the surviving version of each sector, length and directory change. The order of the queries depends only on
-/// the disk, so a seed is reproducible.
+/// Chooses the surviving version of each sector, length and directory change. The order of the queries
+/// depends only on the disk, so a seed is reproducible.
 pub(super) struct Choice {
     survival: Survival,
     random: Rng,
@@ -106,8 +106,8 @@ impl Choice {
         self.page = None;
     }
 
-    /// Picks one of the versions written at `times`, or `None` for the durable one. `sector` is `None` for lengths and
-    /// directory changes.
+    /// Picks one of the versions written at `times`, or `None` for the durable one. `sector` is `None` for
+    /// lengths and directory changes.
     pub(super) fn version(&mut self, sector: Option<usize>, times: &[Time]) -> Option<usize> {
         let newest = times.len().checked_sub(1)?;
         let number = self.queries;

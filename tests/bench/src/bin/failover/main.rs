@@ -4,9 +4,9 @@
 //! cargo run --profile fast -p openconsensus-bench --bin failover -- --out results
 //! ```
 //!
-//! It runs `kv demo`: three processes under load, whose leader is repeatedly killed with SIGKILL. After each kill a
-//! probe retries a write until it is acknowledged, and the killed node restarts and catches up. The demo finally checks
-//! that no acknowledged write was lost. If one was, this benchmark reports no result.
+//! It runs `kv demo`: three processes under load, whose leader is repeatedly killed with SIGKILL. After each
+//! kill a probe retries a write until it is acknowledged, and the killed node restarts and catches up. The
+//! demo finally checks that no acknowledged write was lost. If one was, this benchmark reports no result.
 
 use std::process::{Command, ExitCode, Stdio};
 

@@ -1,10 +1,12 @@
-//! Multi-Raft on three hosts: the cost of idle groups, of writes spread over many groups, and of a host failure.
+//! Multi-Raft on three hosts: the cost of idle groups, of writes spread over many groups, and of a host
+//! failure.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin many_groups -- --out results
 //! ```
 //!
-//! Each host is a process with a log on disk, and leads a third of the groups. The hosts use gRPC over loopback.
+//! Each host is a process with a log on disk, and leads a third of the groups. The hosts use gRPC over
+//! loopback.
 
 mod host;
 mod process;
@@ -140,7 +142,8 @@ fn with_faults(start: Start<'_>, Load { groups, clients, duration }: Load) -> Re
         .with("restart_to_served_ms", served.as_secs_f64() * 1e3))
 }
 
-/// Waits until all groups have quiesced. A host publishes metrics on demand, so the first check may see old ones.
+/// Waits until all groups have quiesced. A host publishes metrics on demand, so the first check may see old
+/// ones.
 fn quiesce(hosts: &mut [Process]) -> Result<(), Failure> {
     call_all(hosts, "rest")?;
     std::thread::sleep(Duration::from_millis(200));

@@ -15,8 +15,8 @@ pub(crate) enum Limits {
 
 const MIB: u64 = 1 << 20;
 
-/// The node configuration. The election timeout is long so that CPU saturation causes no elections. Log retention is
-/// short because this benchmark measures memory, not disks.
+/// The node configuration. The election timeout is long so that CPU saturation causes no elections. Log
+/// retention is short because this benchmark measures memory, not disks.
 pub(crate) fn node(limits: Limits) -> Config {
     let config = Config {
         election_timeout_ms: 2000,

@@ -1,7 +1,7 @@
 //! Measures node memory under full load, with each fault that could make it grow.
 //!
-//! Three node processes communicate over gRPC. The parent collects the leader's metrics, and compares the resident
-//! memory of every node with the sum of the configured limits.
+//! Three node processes communicate over gRPC. The parent collects the leader's metrics, and compares the
+//! resident memory of every node with the sum of the configured limits.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin memory -- --seconds 10

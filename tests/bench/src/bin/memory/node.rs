@@ -106,8 +106,8 @@ pub(crate) struct Sample {
     pub(crate) catch_up_reads: u64,
 }
 
-/// Runs a follower until its standard input closes, or the leader for `--seconds`. Prints the listen address, then one
-/// JSON [`Sample`] per line.
+/// Runs a follower until its standard input closes, or the leader for `--seconds`. Prints the listen address,
+/// then one JSON [`Sample`] per line.
 pub(crate) async fn run(args: NodeArgs) -> Result<(), Failure> {
     let server = GrpcServer::bind(&args.listen).await?;
     let address = server.local_addr().to_string();

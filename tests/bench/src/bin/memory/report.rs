@@ -6,8 +6,8 @@ use super::limits::Limits;
 use super::node::Sample;
 use super::scenario::Scenario;
 
-/// The allowance above the configured limits. It covers threads, code, connections, the log index, and allocator
-/// rounding and caching.
+/// The allowance above the configured limits. It covers threads, code, connections, the log index, and
+/// allocator rounding and caching.
 const OVERHEAD_BYTES: u64 = 64 << 20;
 
 const MIB: f64 = (1 << 20) as f64;

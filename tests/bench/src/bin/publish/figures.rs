@@ -8,8 +8,8 @@ pub(crate) struct Figure {
     pub(crate) label: String,
     pub(crate) case: Parameters,
     pub(crate) metric: &'static str,
-    /// The contender to compare with, or the prefix of several, of which the one with the highest value counts.
-    /// Without a peer, each contender gets a column.
+    /// The contender to compare with, or the prefix of several, of which the one with the highest value
+    /// counts. Without a peer, each contender gets a column.
     pub(crate) peer: Option<&'static str>,
     /// Whether lower is better. The peer with the lowest value then counts.
     pub(crate) is_cost: bool,

@@ -1,4 +1,5 @@
-//! Writes the results in `tests/bench/results` into openconsensus/guide/performance.md, tests/bench/README.md and README.md.
+//! Writes the results in `tests/bench/results` into openconsensus/guide/performance.md, tests/bench/README.md
+//! and README.md.
 //!
 //! ```sh
 //! cargo run -p openconsensus-bench --bin publish             # `tests/bench/run --publish` does this last

@@ -26,8 +26,8 @@ pub(crate) fn files(directory: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     Ok(found)
 }
 
-/// Fsyncs the files under `directory` and drops their cached pages with `POSIX_FADV_DONTNEED`. Other files stay cached.
-/// [`device_bytes`] shows whether later reads reached the device.
+/// Fsyncs the files under `directory` and drops their cached pages with `POSIX_FADV_DONTNEED`. Other files
+/// stay cached. [`device_bytes`] shows whether later reads reached the device.
 pub(crate) fn evict(directory: &Path) -> io::Result<()> {
     if !cfg!(target_os = "linux") {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "evicting the page cache needs Linux"));

@@ -11,9 +11,9 @@ use super::blob::Payload;
 use super::load::Load;
 use super::nodes::{Cluster, LogKind, NetKind, Plan, base_config};
 
-/// This many clients each write a small command once per `PAUSE`. The pause must exceed the write latency: with a 20 ms
-/// pause and 25 ms writes, a client falls 5 ms further behind schedule per write, and its latencies measure only the
-/// length of the import.
+/// This many clients each write a small command once per `PAUSE`. The pause must exceed the write latency:
+/// with a 20 ms pause and 25 ms writes, a client falls 5 ms further behind schedule per write, and its
+/// latencies measure only the length of the import.
 const CLIENTS: u64 = 50;
 const PAUSE: Duration = Duration::from_millis(500);
 const SMALL_BYTES: usize = 64;

@@ -31,8 +31,9 @@ impl Interval {
 }
 
 impl Load {
-    /// Starts the clients. With a `pause`, each client schedules writes at that interval, and starts a late write as
-    /// soon as the previous one completes. Latency counts from the scheduled time, which avoids coordinated omission.
+    /// Starts the clients. With a `pause`, each client schedules writes at that interval, and starts a late
+    /// write as soon as the previous one completes. Latency counts from the scheduled time, which avoids
+    /// coordinated omission.
     pub(crate) fn start(raft: &Raft<Blob>, clients: u64, payload: usize, pause: Option<Duration>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut load = Self { stop, seen: Vec::new(), clients: Vec::new(), since: Stopwatch::start() };

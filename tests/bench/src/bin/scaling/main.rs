@@ -1,14 +1,14 @@
-//! Measures scaling with command size, cluster size and log length, plus follower catch-up, a large import and
-//! sustained load.
+//! Measures scaling with command size, cluster size and log length, plus follower catch-up, a large import
+//! and sustained load.
 //!
 //! ```sh
 //! cargo run --profile fast -p openconsensus-bench --bin scaling -- --data DIR
 //! cargo run --profile fast -p openconsensus-bench --bin scaling -- --only restart --entries 10000000 --rounds 3
 //! ```
 //!
-//! Each measurement runs all nodes and clients in one process with two runtime threads, so memory and CPU time cover them
-//! all. It compares log stores and networks, not libraries. Nodes connected by function calls share encoded entries, so
-//! only the gRPC rows include the full cost of a follower.
+//! Each measurement runs all nodes and clients in one process with two runtime threads, so memory and CPU
+//! time cover them all. It compares log stores and networks, not libraries. Nodes connected by function calls
+//! share encoded entries, so only the gRPC rows include the full cost of a follower.
 
 #![forbid(unsafe_code)]
 

@@ -152,7 +152,8 @@ fn throughput(
 }
 
 fn payload(arguments: &Arguments, report: &mut Report) -> Result<(), Failure> {
-    // Enough clients to saturate the nodes without exceeding the admission budget. `nodes` measures 256 bytes.
+    // Enough clients to saturate the nodes without exceeding the admission budget. `nodes` measures 256
+    // bytes.
     let cases = [(16, 256), (4 * KIB, 256), (64 * KIB, 64), (MIB, 16)];
     for (payload, clients) in arguments.options.cases(&cases) {
         throughput(arguments, report, 3, payload, clients)?;

@@ -106,7 +106,8 @@ fn open_redb(path: &Path) -> Result<RedbLog<Blob>, Failure> {
     )?)
 }
 
-/// Evicts the log from the page cache, then times `what`. Its result is kept alive until memory has been measured.
+/// Evicts the log from the page cache, then times `what`. Its result is kept alive until memory has been
+/// measured.
 async fn measure<T>(
     task: &Restart,
     what: impl AsyncFnOnce(&Restart) -> Result<T, Failure>,

@@ -1,5 +1,5 @@
-//! Runs the runtime conformance suite in real time, without blaming the runtime for a stall of the whole process. The
-//! `cluster` test target includes this file too.
+//! Runs the runtime conformance suite in real time, without blaming the runtime for a stall of the whole
+//! process. The `cluster` test target includes this file too.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -15,7 +15,8 @@ const STALL: Duration = Duration::from_secs(1);
 
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Checks a runtime with the default limits. A failed run is repeated only if a plain thread was stalled during it too.
+/// Checks a runtime with the default limits. A failed run is repeated only if a plain thread was stalled
+/// during it too.
 pub(crate) async fn check_in_real_time<R: AsyncRuntime>(factory: impl Fn() -> R) -> Report {
     for _ in 1..ATTEMPTS_MAX {
         let (running, stopped) = mpsc::channel();

@@ -34,7 +34,8 @@ impl Oracle {
             memberships[0].commit_zones(),
             memberships[0]
         );
-        // Witnesses alone could purge the entry. One that bootstraps a cluster is its only voter until the others have joined.
+        // Witnesses alone could purge the entry. One that bootstraps a cluster is its only voter until the
+        // others have joined.
         let is_held = |membership: &Membership<Test>| {
             let is_founding = membership.full_voters().next().is_none() && !membership.goal().is_empty();
             let has_witness = membership.voters().iter().any(|voter| membership.is_witness(*voter));
@@ -67,8 +68,8 @@ impl Oracle {
         }
     }
 
-    /// No acknowledged write is lost: a full node has every command up to its applied index. Needs the whole history, which a test that
-    /// places disks does not give the oracle.
+    /// No acknowledged write is lost: a full node has every command up to its applied index. Needs the whole
+    /// history, which a test that places disks does not give the oracle.
     pub(crate) fn check_state_is_complete(&self, node: &Node) {
         let applied = node.machine.applied.last_applied;
         let Some((_, commands)) = self.committed.get(&applied.index).filter(|_| !node.is_witness()) else {

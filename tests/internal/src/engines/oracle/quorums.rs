@@ -7,7 +7,8 @@ use openconsensus::Membership;
 use crate::engines::Test;
 use crate::engines::node::Node;
 
-/// If two nodes could be elected now, each under its own membership, all their quorums must intersect (thesis 4.1).
+/// If two nodes could be elected now, each under its own membership, all their quorums must intersect (thesis
+/// 4.1).
 pub(super) fn check_intersection(node: &Node, nodes: &BTreeMap<u64, Node>) {
     let Some(own) = Quorums::of(node, nodes) else { return };
     for other in nodes.values().filter(|other| other.is_alive() && other.id != node.id) {

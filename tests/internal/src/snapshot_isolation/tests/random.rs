@@ -1,4 +1,5 @@
-//! Random runs of a small MVCC store, with and without injected bugs, also compared with a brute-force search.
+//! Random runs of a small MVCC store, with and without injected bugs, also compared with a brute-force
+//! search.
 
 use std::collections::BTreeMap;
 
@@ -215,7 +216,8 @@ fn verdict_matches_brute_force() {
         let mut right = 0;
         for seed in 0..1_000 {
             let run = run(seed, 5, fault);
-            // Without a final read of all keys a violation may stay hidden, but every reported one must be real.
+            // Without a final read of all keys a violation may stay hidden, but every reported one must be
+            // real.
             let open = run.0.history();
             let report = check(&open);
             let is_right = report.violations.is_empty() || !Naive::is_valid(open.operations());

@@ -1,6 +1,7 @@
 //! Handles and networks work outside the runtime of their node. These tests need threads, and so real time.
 //!
-//! A loaded machine can hold up any call. So none is given a short timeout, and only the tests cause elections.
+//! A loaded machine can hold up any call. So none is given a short timeout, and only the tests cause
+//! elections.
 
 use std::assert_matches;
 use std::pin::pin;

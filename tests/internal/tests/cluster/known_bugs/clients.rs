@@ -27,12 +27,13 @@ fn options(state: StateKind) -> ClusterOptions {
     ClusterOptions { config, state, ..ClusterOptions::default() }
 }
 
-/// curvine#676, etcd-io/etcd#18424, rabbitmq/ra#145, RedisLabs/redisraft#568 and #659, rabbitmq/rabbitmq-server#14136.
+/// curvine#676, etcd-io/etcd#18424, rabbitmq/ra#145, RedisLabs/redisraft#568 and #659,
+/// rabbitmq/rabbitmq-server#14136.
 ///
-/// The deduplication table lived on the leader, or was missing from snapshots. When a response was lost with the
-/// leader, the client's retry was applied twice; or a node restored from a snapshot applied the retry while the others
-/// skipped it. Here deduplication data is part of the replicated state: it changes in log order, and a snapshot holds
-/// the whole state.
+/// The deduplication table lived on the leader, or was missing from snapshots. When a response was lost with
+/// the leader, the client's retry was applied twice; or a node restored from a snapshot applied the retry
+/// while the others skipped it. Here deduplication data is part of the replicated state: it changes in log
+/// order, and a snapshot holds the whole state.
 #[tokio::test(start_paused = true)]
 async fn retry_at_next_leader_is_applied_once() {
     for state in [StateKind::Volatile, StateKind::Persistent] {
@@ -78,8 +79,8 @@ async fn retry_at_next_leader_is_applied_once() {
 
 /// RedisLabs/redisraft#23, tikv/tikv (its rules for stale commands), fluree/db#1839.
 ///
-/// A node forwarded a write, lost the response and resent the write, which was applied twice. Here only the client
-/// retries. A write with an unknown outcome is reported as such, and is in the log at most once.
+/// A node forwarded a write, lost the response and resent the write, which was applied twice. Here only the
+/// client retries. A write with an unknown outcome is reported as such, and is in the log at most once.
 #[tokio::test(start_paused = true)]
 async fn nodes_never_resend_write_with_unknown_outcome() {
     let mut options = ClusterOptions::default();

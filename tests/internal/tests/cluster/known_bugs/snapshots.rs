@@ -15,7 +15,8 @@ use openconsensus_redb::kv::{KvApplication, KvReader};
 use openconsensus_redb::{Identity, RedbStateMachine};
 use openconsensus_tests::put;
 
-/// Sets keys `a` and `z` to the entry's index, so a consistent state has them equal. The keys between them add bulk.
+/// Sets keys `a` and `z` to the entry's index, so a consistent state has them equal. The keys between them
+/// add bulk.
 fn command(index: u64) -> Command {
     Command::Batch(vec![
         put("a", index.to_string()),
@@ -67,8 +68,8 @@ fn check_consistency<S: RaftStateMachine<Kv>>(mut leader: S, mut follower: S, va
         assert_eq!(snapshot.meta, meta);
         let chunks: Vec<Bytes> = block_on(snapshot.data.try_collect()).unwrap();
 
-        // A truncated stream, an empty one, one with a repeated chunk and one with a flipped bit must each leave the
-        // state and the applied index unchanged, whether or not the stream ends with an error.
+        // A truncated stream, an empty one, one with a repeated chunk and one with a flipped bit must each
+        // leave the state and the applied index unchanged, whether or not the stream ends with an error.
         let before = (values(&follower), installed.clone());
         let half = chunks.len() / 2;
         let mixed = [&chunks[..half], &chunks[half - 1..]].concat();
@@ -99,11 +100,12 @@ fn check_consistency<S: RaftStateMachine<Kv>>(mut leader: S, mut follower: S, va
     }
 }
 
-/// vesoft-inc/nebula#3710, opencurve/curve#217; databendlabs/openraft (fixes 2eccb9e1 and eee8e534), camunda/zeebe#19862.
+/// vesoft-inc/nebula#3710, opencurve/curve#217; databendlabs/openraft (fixes 2eccb9e1 and eee8e534),
+/// camunda/zeebe#19862.
 ///
-/// A snapshot was written in two passes over a changing state, so it matched no log index. Or the applied index
-/// advanced without the data, or with chunks of two snapshots. Here a snapshot is a point-in-time view, however long it
-/// takes to write, and is installed only after all of it has been verified.
+/// A snapshot was written in two passes over a changing state, so it matched no log index. Or the applied
+/// index advanced without the data, or with chunks of two snapshots. Here a snapshot is a point-in-time view,
+/// however long it takes to write, and is installed only after all of it has been verified.
 #[test]
 fn memstore_snapshot_is_point_in_time() {
     let machine = || MemStateMachine::persistent(&KvDisk::new());

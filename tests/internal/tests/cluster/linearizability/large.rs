@@ -6,8 +6,8 @@ use openconsensus_tests::linearizability::{KvAction, Model};
 
 use super::*;
 
-/// Generates a linearizable history of `clients` sequential clients over `keys` keys. Each value is written once. One
-/// operation in `unknown_one_in` has an unknown outcome, and takes effect at once, late or never.
+/// Generates a linearizable history of `clients` sequential clients over `keys` keys. Each value is written
+/// once. One operation in `unknown_one_in` has an unknown outcome, and takes effect at once, late or never.
 fn large(seed: u64, operations: usize, clients: usize, keys: usize, unknown_one_in: u32) -> Vec<Line> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut free_at = vec![0; clients];
@@ -112,7 +112,8 @@ fn checks_one_contended_key() {
 
 #[test]
 fn exceeded_limit_is_undecided() {
-    // Many concurrent writes, then a compare-and-set that none of them explains, force the search to try every order.
+    // Many concurrent writes, then a compare-and-set that none of them explains, force the search to try
+    // every order.
     let mut lines: Vec<Line> = (0..24).map(|at| done(at, 100 + at, put(at as u32))).collect();
     lines.extend(
         (0..24).map(|at| {

@@ -117,8 +117,8 @@ fn mutate(rng: &mut fastrand::Rng, lines: &mut [Line]) {
     }
 }
 
-/// Asserts that the checker agrees with the naive search, with and without marks, and that each witness is itself a
-/// violation. Returns whether the history is linearizable.
+/// Asserts that the checker agrees with the naive search, with and without marks, and that each witness is
+/// itself a violation. Returns whether the history is linearizable.
 fn cross_check(history: &KvHistory, seed: u64) -> bool {
     let expected = naive::is_linearizable(history);
     let with_marks = check_kv(history);

@@ -103,8 +103,9 @@ impl AsyncRuntime for BrokenRuntime {
             Fault::OneTimerAtATime if timers.load(Ordering::SeqCst) != 0 => never(),
             _ => timer(deadline - self.ahead),
         };
-        // With these defects, nodes spin until a check times out in real time. Spinning must take some virtual time too, or on a fast
-        // machine the simulator would report the livelock before the suite does.
+        // With these defects, nodes spin until a check times out in real time. Spinning must take some
+        // virtual time too, or on a fast machine the simulator would report the livelock before the suite
+        // does.
         let spins = matches!(self.fault, Fault::ClockIsFrozen | Fault::TimersResolveAtOnce);
         let pause = (spins && self.count().is_multiple_of(1000))
             .then(|| self.inner.sleep_until(self.inner.now() + Duration::from_micros(1)));

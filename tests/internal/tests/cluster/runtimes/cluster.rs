@@ -1,5 +1,5 @@
-//! Runs the portable cluster test on every runtime with `Send` tasks. The `check_runtimes` program covers the feature
-//! `single-threaded`, which this target's dependencies do not support.
+//! Runs the portable cluster test on every runtime with `Send` tasks. The `check_runtimes` program covers the
+//! feature `single-threaded`, which this target's dependencies do not support.
 
 use openconsensus::{SmolRuntime, TokioRuntime};
 use openconsensus_tests::everywhere::check_cluster;

@@ -1,5 +1,5 @@
-//! A state machine that makes its own state durable gets snapshots only on demand. Commands and snapshots only
-//! declare their sizes, so the tests use the default settings.
+//! A state machine that makes its own state durable gets snapshots only on demand. Commands and snapshots
+//! only declare their sizes, so the tests use the default settings.
 
 mod availability;
 mod catch_up;
@@ -278,7 +278,8 @@ async fn log_is_purged_only_up_to_the_durable_state() {
     assert_eq!([1, 2, 3].map(|id| nodes.disk(id).builds), [0; 3]);
 }
 
-/// After a failed fsync, the next one succeeds without the lost pages. An fsync can also fail for lack of space.
+/// After a failed fsync, the next one succeeds without the lost pages. An fsync can also fail for lack of
+/// space.
 #[tokio::test(start_paused = true)]
 async fn failed_flush_stops_the_node_before_any_purge() {
     for kind in [io::ErrorKind::Other, io::ErrorKind::StorageFull] {
@@ -518,7 +519,8 @@ async fn removal_waits_for_one_flush_and_needs_no_later_one() {
     assert_eq!([1, 2].map(|id| nodes.has_snapshot(id)), [true, false]);
 }
 
-/// It may take the space that its successor needs. With this timeout, the builds are retried before it expires.
+/// It may take the space that its successor needs. With this timeout, the builds are retried before it
+/// expires.
 #[tokio::test(start_paused = true)]
 async fn failing_builds_do_not_keep_an_outdated_snapshot() {
     let mut nodes = Nodes::with_lagging_node(Config { election_timeout_ms: 3000, ..Config::default() }).await;

@@ -1,4 +1,5 @@
-//! When a node builds a snapshot by itself. Commands and snapshots only declare their sizes, so the tests can use the default settings.
+//! When a node builds a snapshot by itself. Commands and snapshots only declare their sizes, so the tests can
+//! use the default settings.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -147,7 +148,8 @@ async fn large_state_gets_its_snapshot_early_when_the_disk_fills() {
     assert_eq!(node.builds_for(1, MB).await + node.builds_for(1, MB).await, 1);
 }
 
-/// Writes 600 MB to a node whose log has `disk_mb` to itself. Returns the most MB in that log, and the number of snapshots.
+/// Writes 600 MB to a node whose log has `disk_mb` to itself. Returns the most MB in that log, and the number
+/// of snapshots.
 async fn peak_and_builds(config: Config, disk_mb: u64) -> (u64, u64) {
     let state = State { bytes: MB, disk: Arc::default() };
     let node = Node::start_with(config, MemLog::new(), state, FreeSpace::new(disk_mb * MB)).await;

@@ -1,7 +1,7 @@
 //! A small database on real files, with unusual habits and optional bugs.
 //!
-//! Its directory has a journal of whole states, an immutable table that snapshots link, and an empty directory. It
-//! declines two of three flushes, and a build keeps it locked.
+//! Its directory has a journal of whole states, an immutable table that snapshots link, and an empty
+//! directory. It declines two of three flushes, and a build keeps it locked.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

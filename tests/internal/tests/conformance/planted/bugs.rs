@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 const UNSENT: [&str; 7] =
     ["SetZones", "SetCommitZones", "BeingReplaced", "Dropped", "Unknown", "StillCatchingUp", "Fatal"];
 
-/// The ends of the paths that a correct part may drop: placeholders, a hint, the size of a stored snapshot, and the version of the serde form.
+/// The ends of the paths that a correct part may drop: placeholders, a hint, the size of a stored snapshot,
+/// and the version of the serde form.
 const OPTIONAL: [&str; 5] =
     ["message.version", "commands.*.log_id", "commands.*.time", "NotLeader.leader", "_meta.size_bytes"];
 
@@ -143,7 +144,8 @@ fn damages(name: &str, values: &[Value]) -> Vec<Damage> {
     let mut all = Vec::new();
     if values.contains(&Value::Null) {
         all.extend([Constant(Value::Null), NotCleared]);
-        // No node sends a route to itself, a quorum of zero zones or an empty reason, no entry has the index 0, and no fault is zero.
+        // No node sends a route to itself, a quorum of zero zones or an empty reason, no entry has the index
+        // 0, and no fault is zero.
         all.extend((!is(&["route", "zones", "reason", "fault", "contradicted_at"])).then_some(ZeroIsAbsent));
     }
     let variants: BTreeMap<_, _> =
@@ -278,8 +280,8 @@ impl Damage {
     }
 }
 
-/// Gives every membership the field `zones`, and its real cluster id in place of the format marker, so that it stays decodable
-/// without its zones.
+/// Gives every membership the field `zones`, and its real cluster id in place of the format marker, so that
+/// it stays decodable without its zones.
 pub(super) fn normalize(value: &mut Value) {
     match value {
         Value::Object(fields) if fields.contains_key("incoming") => {

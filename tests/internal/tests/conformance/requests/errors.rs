@@ -4,7 +4,8 @@ use std::cell::Cell;
 
 use super::*;
 
-/// Voters, writers, the size of a command, the delay in ms, the link's rate, and the declared size limit of a call.
+/// Voters, writers, the size of a command, the delay in ms, the link's rate, and the declared size limit of a
+/// call.
 type Load = (u64, u64, usize, u64, Option<u64>, Option<u64>);
 
 #[test]

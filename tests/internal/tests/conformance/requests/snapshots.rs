@@ -60,8 +60,8 @@ fn a_server_that_handles_one_call_at_a_time_takes_chunks_in_any_order() {
     assert!(40e6 < rate, "{rate:.0} B/s");
 }
 
-/// Sends `blocks` from the leader to the other voter, whose install pauses after each chunk. Returns the bytes per
-/// second. With two voters, late heartbeats cost the quorum.
+/// Sends `blocks` from the leader to the other voter, whose install pauses after each chunk. Returns the
+/// bytes per second. With two voters, late heartbeats cost the quorum.
 fn send(blocks: usize, pause: Duration, configure: impl FnOnce(&mut Link)) -> f64 {
     let sim = Sim::new(1);
     let wire = Wire::new(&sim, Api::Bytes);

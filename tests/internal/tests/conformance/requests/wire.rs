@@ -64,16 +64,19 @@ pub(super) struct Link {
     pub(super) lost_call: Option<u64>,
     /// Requests and responses are held until this time.
     pub(super) stalled_until: Duration,
-    /// How long a call takes to connect if it finds no idle connection. A cancelled call closes its connection.
+    /// How long a call takes to connect if it finds no idle connection. A cancelled call closes its
+    /// connection.
     pub(super) connect: Duration,
     /// Whether each idle connection still works.
     pub(super) idle_connections: BTreeMap<Route, Vec<bool>>,
-    /// The size of each pool, for which further calls wait. A `RequestTransport` then has a second one for bulk data.
+    /// The size of each pool, for which further calls wait. A `RequestTransport` then has a second one for
+    /// bulk data.
     pub(super) connections_max: Option<usize>,
     pools: BTreeMap<Route, Arc<Semaphore>>,
     /// A node whose callers get no response.
     pub(super) unreachable: Option<u64>,
-    /// If present, each caller keeps the handler that it first finds at an address, until a call fails or it forgets the address.
+    /// If present, each caller keeps the handler that it first finds at an address, until a call fails or it
+    /// forgets the address.
     pub(super) kept: Option<BTreeMap<(u64, String), ByteNetwork<Kv, PostcardCodec>>>,
     /// Whether a server handles the calls of each caller one at a time.
     pub(super) is_serial: bool,

@@ -60,7 +60,8 @@ async fn simulate(sim: &Sim) {
     }
 }
 
-/// Imports on node `id` and starts it. After a crash, the operator sometimes starts the node without repeating the import.
+/// Imports on node `id` and starts it. After a crash, the operator sometimes starts the node without
+/// repeating the import.
 async fn import_despite_crashes(cluster: &Cluster, id: u64, reports: &[Report]) {
     for crashes in 0.. {
         let (log, state) = old_stores(cluster, id, &IMPORTED).await;

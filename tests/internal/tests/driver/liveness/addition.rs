@@ -15,7 +15,8 @@ enum Received {
 
 const ALL: [Received; 3] = [Received::Nothing, Received::Prefix, Received::Addition];
 
-/// Leader 1 of `group` adds node 4 while the two are partitioned from voters 2 and 3, which elect another leader.
+/// Leader 1 of `group` adds node 4 while the two are partitioned from voters 2 and 3, which elect another
+/// leader.
 async fn interrupt_addition(fleet: &Fleet, group: u64, received: Received) {
     let leader = fleet.bootstrap(group, &[1, 2, 3]).await;
     leader.write(1).await.unwrap();
@@ -90,7 +91,8 @@ fn drain_deletes_a_node_only_once_its_addition_is_known_to_be_discarded() {
     });
 }
 
-/// Placing a second node of a group on a host is an operator's mistake, and must not cost the first one its data.
+/// Placing a second node of a group on a host is an operator's mistake, and must not cost the first one its
+/// data.
 #[test]
 fn invitation_keeps_a_learner_that_is_catching_up() {
     on_hosts(async |fleet| {
@@ -105,8 +107,8 @@ fn invitation_keeps_a_learner_that_is_catching_up() {
     });
 }
 
-/// A leader's message is already in the node's queue when the drain decides to delete it. The node may or may not handle the message
-/// before it stops.
+/// A leader's message is already in the node's queue when the drain decides to delete it. The node may or may
+/// not handle the message before it stops.
 #[test]
 fn drain_keeps_a_discarded_node_that_a_leader_contacts_meanwhile() {
     on_hosts(async |fleet| {

@@ -1,6 +1,8 @@
-//! No wall clock ends a lease in a running cluster or delays a write, downtime counts, and what a query has seen expire stays expired.
+//! No wall clock ends a lease in a running cluster or delays a write, downtime counts, and what a query has
+//! seen expire stays expired.
 //!
-//! An entry's *offset* is its timestamp minus the true time. A lease ends early by as much as the offset grows after its grant.
+//! An entry's *offset* is its timestamp minus the true time. A lease ends early by as much as the offset
+//! grows after its grant.
 
 use std::collections::BTreeSet;
 

@@ -21,7 +21,8 @@ const RECOVERY: Duration = ms(5000);
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bottleneck {
     Apply,
-    /// All groups share the links. The simulated ones have no separate lane for heartbeats and reads, which wait for the entries.
+    /// All groups share the links. The simulated ones have no separate lane for heartbeats and reads, which
+    /// wait for the entries.
     Links,
 }
 

@@ -52,7 +52,8 @@ async fn with_returning_voter(fleet: &Fleet) -> Raft<Counter> {
     leader
 }
 
-/// Runs `work` while node 1 gets a write in each `period`. Returns the first fault that node `id` reports meanwhile.
+/// Runs `work` while node 1 gets a write in each `period`. Returns the first fault that node `id` reports
+/// meanwhile.
 async fn fault_during(fleet: &Fleet, id: u64, period: Duration, work: impl Future) -> Option<HealthFault> {
     let fault = Cell::new(None);
     let load = async {

@@ -1,5 +1,5 @@
-//! One random schedule of faults, run on standalone nodes and then on hosts. Both must recover, and hosts must not depose
-//! healthy leaders more often. A recovery that takes over ten election timeouts is late.
+//! One random schedule of faults, run on standalone nodes and then on hosts. Both must recover, and hosts
+//! must not depose healthy leaders more often. A recovery that takes over ten election timeouts is late.
 
 mod depositions;
 
@@ -79,7 +79,8 @@ struct Plan {
 
 impl Plan {
     fn new(mut random: fastrand::Rng) -> Self {
-        // Each plan uses few kinds of fault. A machine's failure wakes all its groups, which would hide the subtler faults.
+        // Each plan uses few kinds of fault. A machine's failure wakes all its groups, which would hide the
+        // subtler faults.
         let mut actions = vec![Action::Write, Action::StopReplica];
         actions.extend((0..random.u8(2..12)).filter_map(|_| random.choice(ACTIONS)));
         let victim = random.u64(MACHINES);
@@ -325,7 +326,8 @@ async fn call_until_served(fleet: &Fleet, group: GroupId, raft: Raft<Counter>) {
             fleet.world.let_pass(ms(50)).await;
         }
     };
-    // A wiped host that is still being invited creates the node again, with a new store. That node is no member.
+    // A wiped host that is still being invited creates the node again, with a new store. That node is no
+    // member.
     let (id, store) = (raft.id(), raft.metrics().latest().store);
     let is_member = |membership: &Membership<Counter>| {
         membership.is_member(id) && membership.store(id).is_none_or(|bound| bound == store)

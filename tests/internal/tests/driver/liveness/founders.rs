@@ -40,8 +40,8 @@ async fn grow(fleet: &Fleet, group: u64, founder: &Raft<Counter>, size: u64) {
     founder.write(1).await.unwrap();
 }
 
-/// Stops machine 1, which may lead a group that may be quiesced, and has `accident` happen to it. After its restart, its peers take up
-/// to a second to reconnect.
+/// Stops machine 1, which may lead a group that may be quiesced, and has `accident` happen to it. After its
+/// restart, its peers take up to a second to reconnect.
 async fn restart_founder(fleet: &Fleet, random: &mut fastrand::Rng, accident: impl FnOnce()) {
     if random.bool() {
         fleet.leading(GROUP).unwrap().transfer_leadership(Some(2)).await.unwrap();

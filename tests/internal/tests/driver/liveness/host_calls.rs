@@ -1,4 +1,5 @@
-//! Every async method of `Host`, for each state of the local node: it ends, and names the cause if it fails, or logs what it waits for.
+//! Every async method of `Host`, for each state of the local node: it ends, and names the cause if it fails,
+//! or logs what it waits for.
 
 use std::cell::RefCell;
 use std::fmt::{Debug, Write};
@@ -203,7 +204,8 @@ fn drain_of_many_slow_groups_logs_one_warning() {
     });
 }
 
-/// Runs `call` for up to 40 s. Returns its result, its duration and the warnings that a host's call is waiting.
+/// Runs `call` for up to 40 s. Returns its result, its duration and the warnings that a host's call is
+/// waiting.
 async fn observe<T>(fleet: &Fleet, call: impl Future<Output = T>) -> (Option<T>, Duration, Vec<String>) {
     let warnings = Warnings::default();
     // With only one dispatcher, another thread that reaches the callsite first disables it for all threads.

@@ -111,7 +111,8 @@ fn leader_stays_while_writes_wait_for_the_snapshot_of_a_peer_and_names_that_call
     });
 }
 
-/// Host 1 leads three groups, and opens the first one's snapshot for a peer. Returns the leader of the second.
+/// Host 1 leads three groups, and opens the first one's snapshot for a peer. Returns the leader of the
+/// second.
 async fn opening_for_a_peer(fleet: &Fleet) -> Raft<Counter> {
     let mut leaders = join_all((1..=3).map(|group| fleet.bootstrap(group, &[1, 2, 3, 4, 5]))).await;
     fleet.kill(3);
@@ -129,7 +130,8 @@ fn has_moved(fleet: &Fleet, group: u64) -> bool {
     fleet.leader(group).is_some_and(|leader| leader.id != 1)
 }
 
-/// The call occupies a database that all groups share. A successor would stall its own host, and hand the group back.
+/// The call occupies a database that all groups share. A successor would stall its own host, and hand the
+/// group back.
 #[test]
 fn stalled_host_keeps_the_leader_that_opens_a_snapshot_for_a_peer_until_that_call_counts_as_hung() {
     simulate(&[Mode::Hosted], config(), async |fleet| {

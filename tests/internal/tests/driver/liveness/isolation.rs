@@ -63,7 +63,8 @@ fn four_hung_groups_do_not_block_other_snapshots() {
     }
 }
 
-/// Stalls the logs of groups `1..=hung` out of 20 on `machines`, writes to group 1, and counts the other groups' elections.
+/// Stalls the logs of groups `1..=hung` out of 20 on `machines`, writes to group 1, and counts the other
+/// groups' elections.
 async fn elections_after_stall(fleet: &Fleet, hung: u64, machines: &[u64]) -> u64 {
     let leader = join_all((1..=20).map(|group| fleet.bootstrap(group, &[1, 2, 3]))).await.remove(0);
     fleet.quiesced(1).await;

@@ -1,4 +1,5 @@
-//! Log time on complete nodes, standalone and on hosts: the driver must show each node the steps of its wall clock.
+//! Log time on complete nodes, standalone and on hosts: the driver must show each node the steps of its wall
+//! clock.
 
 use std::assert_matches;
 use std::sync::Arc;
@@ -75,7 +76,8 @@ impl<'a> Group<'a> {
         self.fleet.leader(1).unwrap().id
     }
 
-    /// Writes through `machine` until that succeeds, and checks by how much the command's timestamp differs from the true time.
+    /// Writes through `machine` until that succeeds, and checks by how much the command's timestamp differs
+    /// from the true time.
     async fn assert_writes_at(&self, machine: u64, expected_ms: i64) {
         let write = async {
             while self.fleet.live(1, machine).unwrap().write(1).await.is_err() {

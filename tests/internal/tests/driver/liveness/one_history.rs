@@ -105,7 +105,8 @@ fn concurrent_bootstraps_succeed_although_their_waits_end_apart() {
     });
 }
 
-/// Writes twice through every node. One history counts the acknowledged writes without a gap. The machine `good` must serve.
+/// Writes twice through every node. One history counts the acknowledged writes without a gap. The machine
+/// `good` must serve.
 async fn check_one_history(fleet: &Fleet, good: Option<u64>, case: &str) {
     fleet.world.let_pass(14 * TIMEOUT).await;
     let mut served = Vec::new();
@@ -227,7 +228,8 @@ async fn backup(raft: &Raft<Counter>) -> Snapshot<Counter> {
     backup
 }
 
-/// Stops machine 1, and puts a new cluster on it: from `backup`, or from its stores. Returns the id of its node.
+/// Stops machine 1, and puts a new cluster on it: from `backup`, or from its stores. Returns the id of its
+/// node.
 async fn repair(fleet: &Fleet, random: &mut fastrand::Rng, backup: Snapshot<Counter>) -> u64 {
     fleet.allow_several_histories();
     fleet.kill(1);

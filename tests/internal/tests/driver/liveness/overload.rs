@@ -12,8 +12,8 @@ use super::fleet::{Fleet, Mode, TIMEOUT, in_both_modes, ms};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
-/// Runs `clients` closed-loop writers on the leader for `time`, and calls `on_tick` with the current leader. Returns when each
-/// leader began.
+/// Runs `clients` closed-loop writers on the leader for `time`, and calls `on_tick` with the current leader.
+/// Returns when each leader began.
 async fn overload(
     fleet: &Fleet,
     clients: u64,
@@ -94,7 +94,8 @@ fn leadership_stays_if_all_nodes_apply_equally_slowly() {
 fn leadership_settles_if_leading_makes_apply_slow() {
     in_both_modes(async |fleet| {
         fleet.bootstrap(1, &VOTERS).await.write(1).await.unwrap();
-        // The followers keep up, so each leader sees a better voter. One entry exceeds the stall timeout, because a node admits no backlog that would.
+        // The followers keep up, so each leader sees a better voter. One entry exceeds the stall timeout,
+        // because a node admits no backlog that would.
         let burden = |leader| {
             for id in VOTERS {
                 let entry_time = ms(if id == leader { 8000 } else { 100 });

@@ -12,8 +12,8 @@ use openconsensus_tests::SnapshotFaults;
 
 use super::fleet::{BOTH_MODES, Counter, Fleet, Mode, TIMEOUT, ms, simulate};
 
-/// Runs `test` on a group that node 1 leads, on hosts and on standalone nodes. `layout` has the zone of each voter, in upper case for
-/// a witness.
+/// Runs `test` on a group that node 1 leads, on hosts and on standalone nodes. `layout` has the zone of each
+/// voter, in upper case for a witness.
 fn with_layout(layout: &str, commit_zones: u32, test: impl AsyncFn(&Fleet, Raft<Counter>)) {
     let tuning = Tuning {
         write_stall_timeout_ms: 2000,
@@ -57,7 +57,8 @@ async fn assert_serves(fleet: &Fleet, owed: Call) {
     assert_serves_after(fleet, owed, REACTION).await;
 }
 
-/// Writes and reads on every node, until an `owed` call succeeds after `time`. Asserts that those never fail for the recovery time.
+/// Writes and reads on every node, until an `owed` call succeeds after `time`. Asserts that those never fail
+/// for the recovery time.
 async fn assert_serves_after(fleet: &Fleet, owed: Call, time: Duration) {
     let (begin, served_at) = (fleet.world.elapsed(), Arc::new(Mutex::new([fleet.world.elapsed(); 2])));
     while served_at.lock().unwrap()[owed as usize] < begin + time {
@@ -136,7 +137,8 @@ fn leader_that_cannot_reach_a_required_zone_yields_to_one_that_can() {
     }
 }
 
-/// On a host, the leader quiesces during the outage, and has no tick at which to ask whether node 2 reaches the zone.
+/// On a host, the leader quiesces during the outage, and has no tick at which to ask whether node 2 reaches
+/// the zone.
 #[test]
 fn idle_leader_that_rejects_a_write_for_a_lost_zone_invites_another_voter() {
     with_layout("aab", 2, async |fleet, leader| {
@@ -181,7 +183,8 @@ fn leader_stays_while_one_other_zone_is_down_and_one_is_sick() {
     }
 }
 
-/// Node 3 applies nothing, but still accepts entries. Only node 4 reaches node 2, and not before commits have stalled.
+/// Node 3 applies nothing, but still accepts entries. Only node 4 reaches node 2, and not before commits have
+/// stalled.
 #[test]
 fn leader_that_is_cut_off_from_a_zone_yields_beside_a_slow_third_zone() {
     with_layout("abca", 3, async |fleet, leader| {

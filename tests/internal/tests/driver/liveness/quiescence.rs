@@ -76,7 +76,8 @@ fn follower_that_stalls_during_compaction_gets_a_snapshot() {
         fleet.quiesced(1).await;
         let follower = fleet.replica(1, 3).unwrap();
         follower.log_faults.stall();
-        // More bytes than may be in flight, and enough for an automatic snapshot. A manual one would wake the group.
+        // More bytes than may be in flight, and enough for an automatic snapshot. A manual one would wake the
+        // group.
         for _ in 0..40 {
             leader.write(1 << 20).await.unwrap();
             fleet.world.let_pass(ms(100)).await;

@@ -1,4 +1,5 @@
-//! What the groups of a host share is budgeted and judged once: its disk, its builds, its links and its stalls.
+//! What the groups of a host share is budgeted and judged once: its disk, its builds, its links and its
+//! stalls.
 
 use std::assert_matches;
 use std::sync::atomic::Ordering;
@@ -42,7 +43,8 @@ fn faults(fleet: &Fleet, host: u64) -> Vec<Option<HealthFault>> {
     fleet.host(host).nodes().iter().map(|(_, raft)| raft.metrics().health().own().fault).collect()
 }
 
-/// Writes 2 GiB to 16 groups, one after the other, so that most are idle. Returns the most that the logs of host 1 took.
+/// Writes 2 GiB to 16 groups, one after the other, so that most are idle. Returns the most that the logs of
+/// host 1 took.
 async fn peak_of_logs(fleet: &Fleet) -> u64 {
     let (device, mut peak) = (fleet.disks[&1].lock().device.clone(), 0);
     for leader in groups(fleet, 16, &[1]).await {
@@ -107,7 +109,8 @@ fn impatient() -> Config {
     Config { tuning: Tuning { snapshot_install_timeout_ms: 30_000, ..Tuning::default() }, ..defaults() }
 }
 
-/// Lets no `call` of `host` return until just before it would count as hung. Returns how many of those calls have begun.
+/// Lets no `call` of `host` return until just before it would count as hung. Returns how many of those calls
+/// have begun.
 async fn long_calls(fleet: &Fleet, host: u64, call: StoreCall, begin: impl AsyncFn(u64)) -> usize {
     let device = fleet.disks[&host].lock().device.clone();
     for step in 0..280 {

@@ -4,7 +4,8 @@ use openconsensus::{Config, HealthFault, Tuning};
 
 use super::fleet::{BOTH_MODES, Fleet, Mode, ms, simulate};
 
-/// A voter may save the term before its vote. Then come the candidate's vote, its no-op, and one lost election.
+/// A voter may save the term before its vote. Then come the candidate's vote, its no-op, and one lost
+/// election.
 const FSYNCS_MAX: u32 = 8;
 
 #[test]

@@ -109,7 +109,8 @@ fn departing_leader_skips_an_unreachable_voter() {
             fleet.world.let_pass(TIMEOUT / 2).await;
             let mut leader = successor(fleet, departure).await;
             if fleet.mode == Mode::Hosted {
-                // A quiesced leader has sent node 5 nothing, so it first has to wait for that node's response.
+                // A quiesced leader has sent node 5 nothing, so it first has to wait for that node's
+                // response.
                 fleet.world.let_pass(TIMEOUT * 2).await;
                 leader = fleet.leader(1).map(|leader| leader.id);
             }

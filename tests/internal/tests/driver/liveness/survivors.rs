@@ -1,5 +1,5 @@
-//! Any quorum that survives makes progress, from whatever state random faults have left, and while the faults of all
-//! other machines last. `README.md` lists what is drawn and owed.
+//! Any quorum that survives makes progress, from whatever state random faults have left, and while the faults
+//! of all other machines last. `README.md` lists what is drawn and owed.
 
 mod callers;
 mod cluster;

@@ -1,5 +1,5 @@
-//! Useful work. Each seed draws a cluster's speed and its load, and counts the calls that succeed. Other runs of
-//! the same plan are the yardstick, and the totals of many plans decide.
+//! Useful work. Each seed draws a cluster's speed and its load, and counts the calls that succeed. Other runs
+//! of the same plan are the yardstick, and the totals of many plans decide.
 
 mod cases;
 mod measure;

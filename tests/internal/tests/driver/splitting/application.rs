@@ -1,4 +1,5 @@
-//! An application that splits its groups by the guide's recipe, and by no other rule. The comments name the steps.
+//! An application that splits its groups by the guide's recipe, and by no other rule. The comments name the
+//! steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -13,9 +13,9 @@ use super::network::in_all_delivery_modes;
 
 /// RedisLabs/redisraft#23, fluree/db#1839, driftluo/libraft#5.
 ///
-/// A leader replicated a write to one follower, stepped down, and told the client that the write had failed. The
-/// follower was then elected and committed it. Here a leader change never fails an appended write; only a different
-/// entry committed at its index does.
+/// A leader replicated a write to one follower, stepped down, and told the client that the write had failed.
+/// The follower was then elected and committed it. Here a leader change never fails an appended write; only a
+/// different entry committed at its index does.
 #[test]
 fn appended_write_does_not_fail_on_step_down() {
     in_all_delivery_modes(|network| {
@@ -40,8 +40,8 @@ fn appended_write_does_not_fail_on_step_down() {
 
 /// Hoverbear/old-raft-rs#115, sofastack/sofa-jraft#341.
 ///
-/// A client waited for index 7 on a deposed leader. Another leader's entry was applied at that index, and the client
-/// was told that its write had succeeded. Here a write is identified by both index and term.
+/// A client waited for index 7 on a deposed leader. Another leader's entry was applied at that index, and the
+/// client was told that its write had succeeded. Here a write is identified by both index and term.
 #[test]
 fn overwritten_write_is_not_reported_as_applied() {
     in_all_delivery_modes(|network| {
@@ -67,8 +67,9 @@ fn overwritten_write_is_not_reported_as_applied() {
 
 /// etcd-io/etcd#5214 and #8975, cockroachdb/cockroach#1677, eBay/HomeStore#745, scylladb/scylladb#31329.
 ///
-/// A node without a leader silently dropped writes, and a leader never responded to a membership change or transfer
-/// that it could not finish. Here every request gets a response, which says so if the outcome is unknown.
+/// A node without a leader silently dropped writes, and a leader never responded to a membership change or
+/// transfer that it could not finish. Here every request gets a response, which says so if the outcome is
+/// unknown.
 #[test]
 fn requests_complete_when_leader_is_lost() {
     in_all_delivery_modes(|network| {
@@ -98,9 +99,9 @@ fn requests_complete_when_leader_is_lost() {
 
 /// hashicorp/raft#695 (#701) and #717.
 ///
-/// While a leader was creating an entry, another task adopted a higher term from a heartbeat. The entry was stored and
-/// sent in a term that the node never led, so two entries shared a log id. Here inputs are processed sequentially, and
-/// in either order an entry has the term in which its node led.
+/// While a leader was creating an entry, another task adopted a higher term from a heartbeat. The entry was
+/// stored and sent in a term that the node never led, so two entries shared a log id. Here inputs are
+/// processed sequentially, and in either order an entry has the term in which its node led.
 #[test]
 fn write_does_not_race_with_higher_term_heartbeat() {
     for write_first in [true, false] {
@@ -131,8 +132,8 @@ fn write_does_not_race_with_higher_term_heartbeat() {
 
 /// hashicorp/raft#695 (the variant with votes).
 ///
-/// Two concurrent vote requests for the same term were both granted. Here the second request sees the first vote, even
-/// before it is durable.
+/// Two concurrent vote requests for the same term were both granted. Here the second request sees the first
+/// vote, even before it is durable.
 #[test]
 fn concurrent_vote_requests_get_one_vote() {
     for (first, second) in [(1, 3), (3, 1)] {
@@ -157,9 +158,10 @@ fn concurrent_vote_requests_get_one_vote() {
 
 /// redpanda-data/redpanda#21345, vesoft-inc/nebula#568, databendlabs/openraft#994.
 ///
-/// A campaign's requests were delayed into the next campaign. The late responses made the node leader, and the end of
-/// the other campaign made it a follower that still had a leader's timer. It never campaigned again, although only it
-/// had the full log. Here each response belongs to one campaign, and each role starts its own timers.
+/// A campaign's requests were delayed into the next campaign. The late responses made the node leader, and
+/// the end of the other campaign made it a follower that still had a leader's timer. It never campaigned
+/// again, although only it had the full log. Here each response belongs to one campaign, and each role starts
+/// its own timers.
 #[test]
 fn responses_to_finished_campaign_are_ignored() {
     let late_by = |kind: VoteKind| {
@@ -203,8 +205,9 @@ fn responses_to_finished_campaign_are_ignored() {
 
 /// databendlabs/openraft#1840.
 ///
-/// A leader that was told to campaign moved to the next term but kept leading the old one. Its own heartbeats made the
-/// voters reject its vote requests, so the campaign could never succeed. Here a leader ignores the request.
+/// A leader that was told to campaign moved to the next term but kept leading the old one. Its own heartbeats
+/// made the voters reject its vote requests, so the campaign could never succeed. Here a leader ignores the
+/// request.
 #[test]
 fn leader_ignores_forced_campaign() {
     in_all_delivery_modes(|network| {

@@ -17,12 +17,12 @@ use super::common::{
 };
 use super::variations::in_all_variations;
 
-/// Figure 8 of the Raft paper, driven by messages alone. An entry of term 2 reached a majority in term 4 and was
-/// committed by counting replicas. A node with a term 3 entry at that index was then elected and overwrote it. Here a
-/// leader counts only entries of its own term, which commit the earlier ones.
+/// Figure 8 of the Raft paper, driven by messages alone. An entry of term 2 reached a majority in term 4 and
+/// was committed by counting replicas. A node with a term 3 entry at that index was then elected and
+/// overwrote it. Here a leader counts only entries of its own term, which commit the earlier ones.
 ///
-/// `logcabin/logcabin#44`, `canonical/raft#220`, `nats-io/nats-server#6944`, async-raft (its changelog, 106); Raft paper
-/// 5.4.2.
+/// `logcabin/logcabin#44`, `canonical/raft#220`, `nats-io/nats-server#6944`, async-raft (its changelog, 106);
+/// Raft paper 5.4.2.
 #[test]
 fn earlier_term_entry_is_not_committed_by_counting_replicas() {
     // Strips the entries of the leader's own term from its appends.
@@ -75,10 +75,11 @@ fn earlier_term_entry_is_not_committed_by_counting_replicas() {
     );
 }
 
-/// A follower acknowledged entries that it held only in memory. When it and the leader lost power, committed entries
-/// were gone. Here an acknowledgement waits until the entry is durable.
+/// A follower acknowledged entries that it held only in memory. When it and the leader lost power, committed
+/// entries were gone. Here an acknowledgement waits until the entry is durable.
 ///
-/// `etcd-io/etcd#12589`, `nats-io/nats-server#7564`, `hashicorp/raft#163`, `vesoft-inc/nebula#568`; thesis 3.8.
+/// `etcd-io/etcd#12589`, `nats-io/nats-server#7564`, `hashicorp/raft#163`, `vesoft-inc/nebula#568`; thesis
+/// 3.8.
 #[test]
 fn entry_lost_in_power_failure_was_not_committed() {
     let mut cluster = Cluster::of(3);
@@ -101,8 +102,8 @@ fn entry_lost_in_power_failure_was_not_committed() {
     assert_eq!(cluster.outcome(request), Outcome::Dropped);
 }
 
-/// A follower logged a write error and still sent the acknowledgement. Here no message is sent that depends on a failed
-/// write or on a later one.
+/// A follower logged a write error and still sent the acknowledgement. Here no message is sent that depends
+/// on a failed write or on a later one.
 ///
 /// `etcd-io/etcd#12589`, `vesoft-inc/nebula#568`
 #[test]
@@ -125,8 +126,8 @@ fn failed_write_is_never_acknowledged() {
     assert_eq!(requests.map(|request| cluster.outcome(request)), [Outcome::Open; 2]);
 }
 
-/// Match indexes started at the end of the leader's log instead of at zero. The first entry was committed before any
-/// follower had it, and the next leader overwrote it. Here they start at zero in every term.
+/// Match indexes started at the end of the leader's log instead of at zero. The first entry was committed
+/// before any follower had it, and the next leader overwrote it. Here they start at zero in every term.
 ///
 /// `apache/ratis#805`, `async-raft/async-raft#113`; Raft paper, figure 2.
 #[test]
@@ -151,8 +152,9 @@ fn new_leader_starts_match_indexes_at_zero() {
     );
 }
 
-/// A single voter promoted two learners. No voter had a replication stream yet, so the change committed immediately
-/// with one replica. Here promoted learners count from the moment the change is appended, and not before.
+/// A single voter promoted two learners. No voter had a replication stream yet, so the change committed
+/// immediately with one replica. Here promoted learners count from the moment the change is appended, and not
+/// before.
 ///
 /// openraft, commits `beb0302b`, `d882e743` and `a10d9906`
 #[test]
@@ -169,7 +171,8 @@ fn promotion_needs_acks_from_new_voters() {
     cluster.recover();
 }
 
-/// Acknowledgements from learners were counted, so a leader and two learners committed on behalf of three voters.
+/// Acknowledgements from learners were counted, so a leader and two learners committed on behalf of three
+/// voters.
 ///
 /// openraft, commits `beb0302b` and `d882e743`; thesis 4.2.1.
 #[test]
@@ -183,8 +186,8 @@ fn learner_acks_do_not_commit() {
     assert_eq!(cluster.outcome(request), Outcome::Open);
 }
 
-/// The read quorum was one short of a majority. Here reads, commits and votes share one quorum function, for any number
-/// of voters.
+/// The read quorum was one short of a majority. Here reads, commits and votes share one quorum function, for
+/// any number of voters.
 ///
 /// openraft, commit `d60f1e85`; thesis 6.4.
 #[test]
@@ -217,8 +220,8 @@ fn quorum_is_a_strict_majority_of_a_nonempty_set() {
     assert!(!learners.is_quorum(|_| true));
 }
 
-/// While three voters were being replaced, either the old or the new set alone could commit entries. Here every
-/// decision needs a majority of both.
+/// While three voters were being replaced, either the old or the new set alone could commit entries. Here
+/// every decision needs a majority of both.
 ///
 /// openraft, commit `6c0ccaf3`; `microsoft/CCF#3948`; Raft paper, section 6.
 #[test]
@@ -237,8 +240,8 @@ fn one_half_of_joint_membership_cannot_commit() {
     }
 }
 
-/// Nodes 1, 2 and 4 are a majority of the union of both sets, but not of {3, 4, 5}. Counting the union could elect two
-/// leaders at once.
+/// Nodes 1, 2 and 4 are a majority of the union of both sets, but not of {3, 4, 5}. Counting the union could
+/// elect two leaders at once.
 ///
 /// `microsoft/CCF#3948`; Raft paper, section 6.
 #[test]
@@ -259,8 +262,8 @@ fn majority_of_joint_union_does_not_elect() {
     );
 }
 
-/// A node restarted in a joint membership checked only one set, concluded that it was the sole voter, and led on its
-/// own. Covers both directions: three voters to one, and one to three.
+/// A node restarted in a joint membership checked only one set, concluded that it was the sole voter, and led
+/// on its own. Covers both directions: three voters to one, and one to three.
 ///
 /// openraft, commit `6c0ccaf3`
 #[test]
@@ -281,8 +284,8 @@ fn restarted_node_in_joint_membership_is_not_sole_voter() {
     }
 }
 
-/// Read confirmation rounds skipped an outgoing voter that the old set still needed, so reads hung if another voter was
-/// slow. Here rounds go to every member, and the voters of both sets count.
+/// Read confirmation rounds skipped an outgoing voter that the old set still needed, so reads hung if another
+/// voter was slow. Here rounds go to every member, and the voters of both sets count.
 ///
 /// `scylladb/scylladb#29226`; thesis 4.3.
 #[test]
@@ -301,9 +304,9 @@ fn outgoing_voter_confirms_reads() {
     assert_matches!(cluster.reply(read), Some(Reply::ReadReady { .. }));
 }
 
-/// A leader that had removed itself still counted its own replica. An entry on it and one of the two remaining voters
-/// was committed, then lost with those two nodes. Here a node counts itself only if it is a voter of the effective
-/// membership.
+/// A leader that had removed itself still counted its own replica. An entry on it and one of the two
+/// remaining voters was committed, then lost with those two nodes. Here a node counts itself only if it is a
+/// voter of the effective membership.
 ///
 /// `databendlabs/openraft#923`, `databendlabs/openraft#920`; thesis 4.2.2.
 #[test]
@@ -335,12 +338,12 @@ fn removed_leader_does_not_count_itself() {
     );
 }
 
-/// A follower adopted the leader's commit index although its log was shorter or diverged, and then panicked or
-/// committed the wrong entries. Here heartbeats carry the term of the committed entry, and an append commits only the
-/// prefix that it proves to match.
+/// A follower adopted the leader's commit index although its log was shorter or diverged, and then panicked
+/// or committed the wrong entries. Here heartbeats carry the term of the committed entry, and an append
+/// commits only the prefix that it proves to match.
 ///
-/// `etcd-io/raft#138`, `etcd-io/raft#139`, `talent-plan/tinykv#191`, `lni/dragonboat#393`, `etcd-io/etcd#5664`,
-/// `etcd-io/raft#18`, `bakwc/PySyncObj#166`
+/// `etcd-io/raft#138`, `etcd-io/raft#139`, `talent-plan/tinykv#191`, `lni/dragonboat#393`,
+/// `etcd-io/etcd#5664`, `etcd-io/raft#18`, `bakwc/PySyncObj#166`
 #[test]
 fn follower_ignores_commit_index_beyond_matched_prefix() {
     let ours: Vec<Term> = [&[1; 7][..], &[2; 8]].concat();
@@ -361,9 +364,9 @@ fn follower_ignores_commit_index_beyond_matched_prefix() {
     assert_eq!(cluster.terms(3), [1; 10]);
 }
 
-/// A follower lost its unsynced log tail, restarted with a commit index beyond its log, and crashed on every start.
-/// Here the stored commit index is only a hint. A state machine ahead of the log, however, means that acknowledged data
-/// is lost, so the node fails to start.
+/// A follower lost its unsynced log tail, restarted with a commit index beyond its log, and crashed on every
+/// start. Here the stored commit index is only a hint. A state machine ahead of the log, however, means that
+/// acknowledged data is lost, so the node fails to start.
 ///
 /// `lni/dragonboat#393`, `matrixorigin/matrixone#25029`
 #[test]
@@ -416,9 +419,9 @@ fn commit_index_never_decreases() {
     );
 }
 
-/// On a vote request or role change, a node discarded the entries that it did not know to be committed. One of them was
-/// committed, and the node's vote then elected a candidate that lacked it. Here only a leader's conflicting entries or
-/// snapshot truncate a log.
+/// On a vote request or role change, a node discarded the entries that it did not know to be committed. One
+/// of them was committed, and the node's vote then elected a candidate that lacked it. Here only a leader's
+/// conflicting entries or snapshot truncate a log.
 ///
 /// `vesoft-inc/nebula#1303`, `vesoft-inc/nebula#2419`, `microsoft/CCF#5674`; Raft paper 5.4.3.
 #[test]
@@ -463,9 +466,9 @@ fn voting_does_not_truncate_uncommitted_entries() {
     }
 }
 
-/// Two of four voters were down. The membership shrank until the other two were a quorum for entries that they had
-/// already acknowledged, but the commit index advanced only on a new acknowledgement. Here it is recomputed after every
-/// input.
+/// Two of four voters were down. The membership shrank until the other two were a quorum for entries that
+/// they had already acknowledged, but the commit index advanced only on a new acknowledgement. Here it is
+/// recomputed after every input.
 ///
 /// `camunda/camunda#8324`, `rabbitmq/ra#516`, `databendlabs/openraft#1246`; Raft paper 6.
 #[test]
@@ -485,8 +488,9 @@ fn shrinking_membership_commits_without_another_ack() {
     assert!(is_changed(&cluster, second));
 }
 
-/// The followers acknowledged before the leader's own write completed, and the completion did not recompute the commit
-/// index. Likewise, a single voter, which gets no acknowledgements, never committed after a restart.
+/// The followers acknowledged before the leader's own write completed, and the completion did not recompute
+/// the commit index. Likewise, a single voter, which gets no acknowledgements, never committed after a
+/// restart.
 ///
 /// `camunda/camunda#8324`, `databendlabs/openraft#1246`
 #[test]
@@ -515,9 +519,9 @@ fn leader_write_completion_advances_commit() {
     }
 }
 
-/// A leader's write failed after it had sent the entry. It rolled the entry back, stayed leader, and reused the index
-/// in the same term. Raft cannot distinguish two entries with the same log id. Here a failed write ends leadership and
-/// silences the node.
+/// A leader's write failed after it had sent the entry. It rolled the entry back, stayed leader, and reused
+/// the index in the same term. Raft cannot distinguish two entries with the same log id. Here a failed write
+/// ends leadership and silences the node.
 ///
 /// `tarantool/tarantool#12292`, `vesoft-inc/nebula#568`, `vesoft-inc/nebula#3415`
 #[test]
@@ -548,8 +552,8 @@ fn sent_index_is_never_reused_within_a_term() {
     assert_eq!([1, 2, 3].map(|id| cluster.commands(id)), [[7]; 3]);
 }
 
-/// A related case in this library: a leader is deposed while its write is pending, and the next leader resends or
-/// replaces the entry. The late completion counts for neither entry.
+/// A related case in this library: a leader is deposed while its write is pending, and the next leader
+/// resends or replaces the entry. The late completion counts for neither entry.
 ///
 /// `tarantool/tarantool#12292`
 #[test]

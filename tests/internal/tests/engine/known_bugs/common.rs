@@ -51,7 +51,8 @@ pub(crate) fn granted(msg: &Letter) -> Option<bool> {
     }
 }
 
-/// Whether `voter` grants its vote to `candidate`, whose log ends at `last`. `None` if it has not responded yet.
+/// Whether `voter` grants its vote to `candidate`, whose log ends at `last`. `None` if it has not responded
+/// yet.
 pub(crate) fn request_vote(
     cluster: &mut Cluster,
     voter: u64,
@@ -66,7 +67,8 @@ pub(crate) fn request_vote(
     responses.last().and_then(granted)
 }
 
-/// Skips an election timeout without heartbeats, makes node `id` campaign, and delivers all but the `is_lost` messages.
+/// Skips an election timeout without heartbeats, makes node `id` campaign, and delivers all but the `is_lost`
+/// messages.
 pub(crate) fn campaign_but(cluster: &mut Cluster, id: u64, is_lost: impl Fn(&Letter) -> bool) {
     cluster.skip(openconsensus_internal_tests::engines::ELECTION_TIMEOUT_MS);
     cluster.step(id, openconsensus::engine::Input::ForceCampaign);

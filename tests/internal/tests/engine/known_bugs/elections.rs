@@ -12,8 +12,8 @@ use super::variations::in_all_variations;
 
 const KINDS: [VoteKind; 3] = [VoteKind::Pre, VoteKind::Normal, VoteKind::Transfer];
 
-/// A voter responded from memory and persisted its vote later, or never. After a restart it voted again in the same
-/// term, and both candidates won. Here a grant is sent only once the vote is durable.
+/// A voter responded from memory and persisted its vote later, or never. After a restart it voted again in
+/// the same term, and both candidates won. Here a grant is sent only once the vote is durable.
 ///
 /// `bakwc/PySyncObj#202`, `bakwc/PySyncObj#201`, `bakwc/PySyncObj#98`, `ongardie/raft.tla#5`,
 /// `camunda/camunda#19290`; Raft paper, figure 2 (persistent state).
@@ -35,9 +35,9 @@ fn vote_is_not_sent_before_it_is_durable() {
     cluster.recover();
 }
 
-/// Nodes lost their term file but kept their logs, and restarted in term 0 with entries of term 5. A leader of term 1
-/// committed entries that the next candidate, whose log ended in term 5, overwrote. Here a node whose term is lower
-/// than its last entry's does not start.
+/// Nodes lost their term file but kept their logs, and restarted in term 0 with entries of term 5. A leader
+/// of term 1 committed entries that the next candidate, whose log ended in term 5, overwrote. Here a node
+/// whose term is lower than its last entry's does not start.
 ///
 /// `bakwc/PySyncObj#98`, `NodeDB-Lab/nodedb#165`
 #[test]
@@ -57,8 +57,8 @@ fn node_with_term_below_last_entry_fails_to_start() {
     }
 }
 
-/// Becoming a follower cleared the vote even if the term did not change. Voters that heard from the leader they had
-/// elected then voted for a second candidate of that term. Here only a term change clears the vote.
+/// Becoming a follower cleared the vote even if the term did not change. Voters that heard from the leader
+/// they had elected then voted for a second candidate of that term. Here only a term change clears the vote.
 ///
 /// `ktoso/akka-raft#56`; Raft paper 5.2.
 #[test]
@@ -86,8 +86,8 @@ fn becoming_follower_keeps_vote_of_same_term() {
     });
 }
 
-/// Starting a pre-vote cleared the vote of the current term, so the node voted twice. Here a pre-vote changes neither
-/// term nor vote, on either side.
+/// Starting a pre-vote cleared the vote of the current term, so the node voted twice. Here a pre-vote changes
+/// neither term nor vote, on either side.
 ///
 /// `canonical/raft#196`; thesis 9.6.
 #[test]
@@ -107,8 +107,8 @@ fn pre_vote_keeps_vote_of_current_term() {
     assert_eq!(cluster.metrics(2).voted_for, Some(1));
 }
 
-/// A candidate counted its own vote without recording it, then voted for a rival in the same term, and both won. Here a
-/// self-vote is recorded like any other.
+/// A candidate counted its own vote without recording it, then voted for a rival in the same term, and both
+/// won. Here a self-vote is recorded like any other.
 ///
 /// `vesoft-inc/nebula#3415`; Raft paper 5.2.
 #[test]
@@ -134,8 +134,8 @@ fn candidate_does_not_vote_for_rival_of_same_term() {
     cluster.recover();
 }
 
-/// A candidate requested votes before its own was durable, restarted without it, and voted for a rival. Here vote
-/// requests wait until the self-vote is durable.
+/// A candidate requested votes before its own was durable, restarted without it, and voted for a rival. Here
+/// vote requests wait until the self-vote is durable.
 ///
 /// `vesoft-inc/nebula#3415`; thesis 3.8.
 #[test]
@@ -158,8 +158,8 @@ fn candidate_persists_own_vote_before_requesting_votes() {
     }
 }
 
-/// The up-to-date check compared term and index separately. Of two survivors, one with a higher last term and one with
-/// a longer log, neither could ever win. Here last log ids are compared by term, then by index.
+/// The up-to-date check compared term and index separately. Of two survivors, one with a higher last term and
+/// one with a longer log, neither could ever win. Here last log ids are compared by term, then by index.
 ///
 /// openraft, commit `a48a3282`; Raft paper 5.4.1.
 #[test]
@@ -177,8 +177,8 @@ fn higher_last_term_beats_longer_log() {
     cluster.run_until(20 * ELECTION_TIMEOUT_MS, "a leader", |cluster| cluster.is_leader(1));
 }
 
-/// Only log lengths were compared, so a long log of an old term won and erased entries committed in a later term. The
-/// comparison must also hold when the voter's log is fully compacted.
+/// Only log lengths were compared, so a long log of an old term won and erased entries committed in a later
+/// term. The comparison must also hold when the voter's log is fully compacted.
 ///
 /// `hydro-project/hydro#3082`; Raft paper 5.4.1.
 #[test]
@@ -206,8 +206,9 @@ fn longer_log_of_older_term_loses_against_snapshot() {
     cluster.recover();
 }
 
-/// Two concurrent requests both found the vote unused and were both granted. Here one step decides and records the
-/// vote, the next step sees it, and no grant is sent before it is durable. This also holds during a role change.
+/// Two concurrent requests both found the vote unused and were both granted. Here one step decides and
+/// records the vote, the next step sees it, and no grant is sent before it is durable. This also holds during
+/// a role change.
 ///
 /// `camunda/camunda#5356`, `camunda/camunda#1068`; Raft paper 5.2.
 #[test]
@@ -235,8 +236,8 @@ fn only_one_vote_is_granted_while_write_is_pending() {
     }
 }
 
-/// The opposite bug: the term advanced but the old vote was kept, so the voter rejected every candidate of the new
-/// term. Here a higher term clears the vote, whichever message carries it.
+/// The opposite bug: the term advanced but the old vote was kept, so the voter rejected every candidate of
+/// the new term. Here a higher term clears the vote, whichever message carries it.
 ///
 /// `camunda/camunda#5356`
 #[test]
@@ -259,8 +260,8 @@ fn higher_term_always_clears_vote() {
     }
 }
 
-/// A pre-candidate kept the previous round's responses and won the next round without a new vote. Here campaigns are
-/// numbered, and responses to another campaign are dropped.
+/// A pre-candidate kept the previous round's responses and won the next round without a new vote. Here
+/// campaigns are numbered, and responses to another campaign are dropped.
 ///
 /// `tikv/raft-rs#83`; thesis 9.6.
 #[test]
@@ -282,8 +283,8 @@ fn stale_pre_vote_responses_are_ignored() {
     assert_eq!((cluster.role(1), cluster.term(1)), (RoleName::PreCandidate, term));
 }
 
-/// Votes were tallied in a counter: a duplicated response counted twice, a late one counted in the next term, and a
-/// pre-vote counted as a vote. Here each campaign tracks a set of nodes.
+/// Votes were tallied in a counter: a duplicated response counted twice, a late one counted in the next term,
+/// and a pre-vote counted as a vote. Here each campaign tracks a set of nodes.
 ///
 /// `ktoso/akka-raft#47`; Raft paper 5.2.
 #[test]
@@ -316,8 +317,8 @@ fn duplicate_stale_and_pre_vote_grants_are_not_counted() {
     );
 }
 
-/// Learners' votes were counted, so one of three voters and two learners elected a leader. Here a candidate counts only
-/// the voters of the effective membership.
+/// Learners' votes were counted, so one of three voters and two learners elected a leader. Here a candidate
+/// counts only the voters of the effective membership.
 ///
 /// `eBay/HomeStore#764`; thesis 4.2.1 and 4.2.2.
 #[test]
@@ -333,8 +334,8 @@ fn votes_of_learners_and_non_members_are_not_counted() {
     assert_eq!(cluster.role(2), RoleName::Candidate);
 }
 
-/// A restarted learner came up as an ordinary follower and campaigned when the leader went silent. Here a node always
-/// derives its status from the membership in its log and snapshot.
+/// A restarted learner came up as an ordinary follower and campaigned when the leader went silent. Here a
+/// node always derives its status from the membership in its log and snapshot.
 ///
 /// openraft, commit `39690593`; `eBay/HomeStore#764`
 #[test]
@@ -356,7 +357,8 @@ fn restarted_learner_does_not_campaign() {
     }
 }
 
-/// The same bug for a demoted voter whose snapshot predates the demotion. The log after the snapshot takes precedence.
+/// The same bug for a demoted voter whose snapshot predates the demotion. The log after the snapshot takes
+/// precedence.
 ///
 /// openraft, commit `39690593`
 #[test]
@@ -372,8 +374,8 @@ fn voter_demoted_after_snapshot_does_not_campaign() {
     cluster.node_mut(3).disk.hard_state.commit = 0;
     cluster.restart(3);
     assert!(!cluster.membership(3).is_voter(3));
-    // Node 3 knows only its snapshot to be committed, so it may still request votes. It cannot win without the voters
-    // of its latest membership, and they still hear from their leader.
+    // Node 3 knows only its snapshot to be committed, so it may still request votes. It cannot win without
+    // the voters of its latest membership, and they still hear from their leader.
     cluster.run(10 * ELECTION_TIMEOUT_MS);
     assert!(cluster.is_leader(1));
     assert_eq!(cluster.role(3), RoleName::Follower);
@@ -383,9 +385,9 @@ fn voter_demoted_after_snapshot_does_not_campaign() {
     assert_eq!((cluster.role(3), cluster.term(3)), (RoleName::Follower, term));
 }
 
-/// A leader's disk was rolled back. When it campaigned after the restart, a rejection named this same node as the
-/// term's leader. It took that for a win and reused indexes. Here a response carries only a term and a verdict, and
-/// only counted votes elect a leader.
+/// A leader's disk was rolled back. When it campaigned after the restart, a rejection named this same node as
+/// the term's leader. It took that for a win and reused indexes. Here a response carries only a term and a
+/// verdict, and only counted votes elect a leader.
 ///
 /// `databendlabs/openraft#1385`; Raft paper 5.2.
 #[test]
@@ -420,9 +422,9 @@ fn vote_rejection_does_not_restore_leadership() {
     }
 }
 
-/// A node lost its disk, rejoined empty under its old id, and crashed repeatedly on a commit index far beyond its log.
-/// Here it commits only what messages prove. The leader reports what the node had acknowledged, so it detects the data
-/// loss and stops participating. A node with a new id replaces it.
+/// A node lost its disk, rejoined empty under its old id, and crashed repeatedly on a commit index far beyond
+/// its log. Here it commits only what messages prove. The leader reports what the node had acknowledged, so
+/// it detects the data loss and stops participating. A node with a new id replaces it.
 ///
 /// `lni/dragonboat#256`, `matrixorigin/matrixone#25029`, `nats-io/nats-server#7567`
 #[test]
@@ -452,8 +454,8 @@ fn wiped_node_survives_leader_commit_index_and_is_replaced() {
     cluster.recover();
 }
 
-/// Elections and replication tracked separate terms. A node that had campaigned in term 195 followed a leader of term
-/// 185 and truncated its log. Here every kind of message is checked against a single term.
+/// Elections and replication tracked separate terms. A node that had campaigned in term 195 followed a leader
+/// of term 185 and truncated its log. Here every kind of message is checked against a single term.
 ///
 /// `vesoft-inc/nebula#685`; Raft paper 5.1.
 #[test]
@@ -492,11 +494,12 @@ fn voter_in_higher_term_rejects_stale_leader() {
     }
 }
 
-/// Memberships took effect when applied. After two voters were added, a node that had applied neither entry won with
-/// two of the three old voters, while the five had another leader. Here a membership takes effect when appended,
-/// regardless of what is applied or what triggers the campaign.
+/// Memberships took effect when applied. After two voters were added, a node that had applied neither entry
+/// won with two of the three old voters, while the five had another leader. Here a membership takes effect
+/// when appended, regardless of what is applied or what triggers the campaign.
 ///
-/// `etcd-io/etcd#7280`, `etcd-io/etcd#12133`, `etcd-io/etcd#11284`, `etcd-io/raft#456`, `etcd-io/raft#469`; thesis 4.1.
+/// `etcd-io/etcd#7280`, `etcd-io/etcd#12133`, `etcd-io/etcd#11284`, `etcd-io/raft#456`, `etcd-io/raft#469`;
+/// thesis 4.1.
 #[test]
 fn candidate_needs_quorum_of_unapplied_membership() {
     let triggers: [fn(&mut Cluster); 3] = [

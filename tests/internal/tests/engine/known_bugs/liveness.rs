@@ -35,10 +35,10 @@ fn request_vote(cluster: &mut Cluster, to: u64, from: u64, kind: VoteKind, term:
 
 /// etcd-io/etcd#8243 and #8501, canonical/raft#279 and #280, tikv/raft-rs#42.
 ///
-/// A node returned in an old term just as the leader of a much later term died. Its pre-votes were dropped as stale, so
-/// it never learned the new term, and the only other node had a shorter log. Neither could win. Clusters with mixed
-/// pre-vote settings deadlocked the same way. Here every rejection is sent and carries its sender's term, which the
-/// receiver adopts.
+/// A node returned in an old term just as the leader of a much later term died. Its pre-votes were dropped as
+/// stale, so it never learned the new term, and the only other node had a shorter log. Neither could win.
+/// Clusters with mixed pre-vote settings deadlocked the same way. Here every rejection is sent and carries
+/// its sender's term, which the receiver adopts.
 #[test]
 fn node_returning_in_old_term_can_vote_and_win() {
     in_all_delivery_modes(|network| {
@@ -69,9 +69,10 @@ fn node_returning_in_old_term_can_vote_and_win() {
 
 /// hashicorp/raft#605 and #606, etcd-io/etcd#8334, tikv/raft-rs#84, rabbitmq/ra#439 and #442.
 ///
-/// With one of three nodes down, the leader stepped down. The other node rejected its vote request because it knew a
-/// leader: that very node. In a variant, a pre-candidate still remembered its old leader and rejected every request.
-/// Here a known leader blocks only other candidates, and a campaigning node forgets its leader.
+/// With one of three nodes down, the leader stepped down. The other node rejected its vote request because it
+/// knew a leader: that very node. In a variant, a pre-candidate still remembered its old leader and rejected
+/// every request. Here a known leader blocks only other candidates, and a campaigning node forgets its
+/// leader.
 #[test]
 fn stickiness_exempts_former_leader_and_ends_on_campaign() {
     let mut cluster = Cluster::of(3);
@@ -99,7 +100,8 @@ fn stickiness_exempts_former_leader_and_ends_on_campaign() {
     assert!(!request_vote(&mut cluster, 2, 1, VoteKind::Pre, term, LogId::new(1, 1)));
 }
 
-/// hashicorp/raft#605, rabbitmq/ra#439: the same bug end to end, with one node down and a leader that steps down.
+/// hashicorp/raft#605, rabbitmq/ra#439: the same bug end to end, with one node down and a leader that steps
+/// down.
 #[test]
 fn two_of_three_elect_after_leader_steps_down() {
     in_all_delivery_modes(|network| {
@@ -122,8 +124,9 @@ fn two_of_three_elect_after_leader_steps_down() {
 
 /// hashicorp/raft#609.
 ///
-/// Granting a pre-vote reset the voter's election timer. A node with a stale log and a short timeout kept campaigning
-/// and losing, and no other node ever timed out. Here a pre-vote changes no state on the voter (thesis 9.6).
+/// Granting a pre-vote reset the voter's election timer. A node with a stale log and a short timeout kept
+/// campaigning and losing, and no other node ever timed out. Here a pre-vote changes no state on the voter
+/// (thesis 9.6).
 #[test]
 fn pre_vote_does_not_reset_election_timer() {
     for last in [LogId::new(1, 1), LogId::new(9, 9)] {
@@ -147,8 +150,8 @@ fn pre_vote_does_not_reset_election_timer() {
 
 /// ClickHouse/NuRaft#134.
 ///
-/// Any node without a leader granted pre-votes, regardless of the candidate's log. An unelectable node won every
-/// pre-vote and deposed each new leader. Here pre-votes use the same log check as votes.
+/// Any node without a leader granted pre-votes, regardless of the candidate's log. An unelectable node won
+/// every pre-vote and deposed each new leader. Here pre-votes use the same log check as votes.
 #[test]
 fn pre_vote_requires_up_to_date_log() {
     in_all_delivery_modes(|network| {
@@ -176,8 +179,8 @@ fn pre_vote_requires_up_to_date_log() {
 
 /// canonical/raft#196, redpanda-data/redpanda#2048.
 ///
-/// A candidate was partitioned right after winning its pre-vote. It raised its term on every timeout and disrupted the
-/// cluster on its return. Here every timeout starts with a pre-vote, even for a candidate.
+/// A candidate was partitioned right after winning its pre-vote. It raised its term on every timeout and
+/// disrupted the cluster on its return. Here every timeout starts with a pre-vote, even for a candidate.
 #[test]
 fn partitioned_candidate_raises_term_once() {
     in_all_delivery_modes(|network| {
@@ -209,8 +212,8 @@ fn partitioned_candidate_raises_term_once() {
 
 /// Hoverbear/old-raft-rs#27, cockroachdb/cockroach#79699 and #49220.
 ///
-/// A node that could send but not receive kept raising its term, deposing the leader each time. Here it must win a
-/// pre-vote first, which nodes that hear from the leader reject.
+/// A node that could send but not receive kept raising its term, deposing the leader each time. Here it must
+/// win a pre-vote first, which nodes that hear from the leader reject.
 #[test]
 fn send_only_node_does_not_depose_leader() {
     in_all_delivery_modes(|network| {
@@ -233,8 +236,8 @@ fn send_only_node_does_not_depose_leader() {
 
 /// RedisLabs/raft#24, neo4j/neo4j#8236, cockroachdb/cockroach#49220.
 ///
-/// A leader could send but not receive. Its heartbeats suppressed elections while nothing committed. Here a leader
-/// steps down after an election timeout without a quorum, and the others continue without it.
+/// A leader could send but not receive. Its heartbeats suppressed elections while nothing committed. Here a
+/// leader steps down after an election timeout without a quorum, and the others continue without it.
 #[test]
 fn send_only_leader_steps_down() {
     in_all_delivery_modes(|network| {
@@ -257,8 +260,8 @@ fn send_only_leader_steps_down() {
 
 /// neo4j/neo4j#8236.
 ///
-/// Three nodes form a ring of one-way links. No pair can exchange messages, so there can be no leader. Safety must
-/// hold, terms must not keep growing, and the cluster must recover once the links heal.
+/// Three nodes form a ring of one-way links. No pair can exchange messages, so there can be no leader. Safety
+/// must hold, terms must not keep growing, and the cluster must recover once the links heal.
 #[test]
 fn one_way_ring_is_safe_and_recovers() {
     in_all_delivery_modes(|network| {
@@ -279,9 +282,9 @@ fn one_way_ring_is_safe_and_recovers() {
 
 /// hashicorp/raft#524 and #525, redpanda-data/redpanda#2048 and #2071.
 ///
-/// A node restarted while the leader's connection to it was in backoff. It missed heartbeats for three election
-/// timeouts, raised its term three times, and deposed the leader with its first response. Here its pre-votes fail, so
-/// its term stays.
+/// A node restarted while the leader's connection to it was in backoff. It missed heartbeats for three
+/// election timeouts, raised its term three times, and deposed the leader with its first response. Here its
+/// pre-votes fail, so its term stays.
 #[test]
 fn restarted_node_keeps_term_while_leader_reconnects() {
     in_all_delivery_modes(|network| {
@@ -299,9 +302,9 @@ fn restarted_node_keeps_term_while_leader_reconnects() {
 
 /// RATIS-980, databendlabs/openraft (fix 228077a6).
 ///
-/// A former voter with a higher term deposed the leader with every response, after every re-election. Here a non-voter
-/// never raises its term, the terms of non-members are ignored, and a member with a higher term costs at most one
-/// election.
+/// A former voter with a higher term deposed the leader with every response, after every re-election. Here a
+/// non-voter never raises its term, the terms of non-members are ignored, and a member with a higher term
+/// costs at most one election.
 #[test]
 fn former_voter_does_not_keep_deposing_leaders() {
     in_all_delivery_modes(|network| {
@@ -340,8 +343,8 @@ fn former_voter_does_not_keep_deposing_leaders() {
 
 /// databendlabs/openraft (fix 228077a6).
 ///
-/// A voter waits a full election timeout after voting, so that the vote and the winner's first message have time to
-/// arrive.
+/// A voter waits a full election timeout after voting, so that the vote and the winner's first message have
+/// time to arrive.
 #[test]
 fn granting_vote_resets_election_timer() {
     let mut cluster = Cluster::of(3);
@@ -363,9 +366,9 @@ fn granting_vote_resets_election_timer() {
 
 /// databendlabs/openraft (fix 228077a6), etcd-io/etcd#9892.
 ///
-/// A voter's timer kept running while its vote took an election timeout to persist, and fired right after the candidate
-/// had won. Here both the vote and the new leader's first message reset the timer, and an earlier timeout starts only a
-/// pre-vote.
+/// A voter's timer kept running while its vote took an election timeout to persist, and fired right after the
+/// candidate had won. Here both the vote and the new leader's first message reset the timer, and an earlier
+/// timeout starts only a pre-vote.
 #[test]
 fn voter_with_slow_disk_does_not_depose_winner() {
     in_all_delivery_modes(|network| {
@@ -392,8 +395,8 @@ fn voter_with_slow_disk_does_not_depose_winner() {
 
 /// scylladb/scylladb#10379, tikv/tikv#6596, datafuselabs/databend#3474 (databendlabs/openraft, fix d836d85c).
 ///
-/// A learner forgot its leader after a spurious timeout. It was caught up, and heartbeats went only to lagging peers,
-/// so it could never forward a request again. Here heartbeats go to every member.
+/// A learner forgot its leader after a spurious timeout. It was caught up, and heartbeats went only to
+/// lagging peers, so it could never forward a request again. Here heartbeats go to every member.
 #[test]
 fn caught_up_member_rediscovers_leader() {
     in_all_delivery_modes(|network| {
@@ -418,8 +421,8 @@ fn caught_up_member_rediscovers_leader() {
 
 /// hashicorp/raft#28, and the test data lagging_commit of etcd-io/raft.
 ///
-/// Without further traffic, followers never learned that the last write was committed. Here a commit that no append
-/// carries is sent in its own message, and the next heartbeat repeats it.
+/// Without further traffic, followers never learned that the last write was committed. Here a commit that no
+/// append carries is sent in its own message, and the next heartbeat repeats it.
 #[test]
 fn followers_learn_last_commit_without_another_write() {
     in_all_delivery_modes(|network| {
@@ -438,10 +441,11 @@ fn followers_learn_last_commit_without_another_write() {
 
 // ---- flow control ----
 
-/// etcd-io/etcd#14633, and the test data replicate_pause and heartbeat_resp_recovers_from_probing of etcd-io/raft.
+/// etcd-io/etcd#14633, and the test data replicate_pause and heartbeat_resp_recovers_from_probing of
+/// etcd-io/raft.
 ///
-/// All three appends of the in-flight window were lost, so the window stayed full and replication to the peer stopped.
-/// Here a later heartbeat response makes the leader probe the peer.
+/// All three appends of the in-flight window were lost, so the window stayed full and replication to the peer
+/// stopped. Here a later heartbeat response makes the leader probe the peer.
 #[test]
 fn inflight_window_reopens_after_lost_appends() {
     in_all_delivery_modes(|network| {
@@ -462,8 +466,8 @@ fn inflight_window_reopens_after_lost_appends() {
 
 /// cockroachdb/cockroach#31689 (etcd-io/etcd#10199).
 ///
-/// A caught-up peer was reported unreachable and moved to the probe state. With no entries to send, the leader never
-/// probed it, and it stayed there. Here a probe is sent even without entries.
+/// A caught-up peer was reported unreachable and moved to the probe state. With no entries to send, the
+/// leader never probed it, and it stayed there. Here a probe is sent even without entries.
 #[test]
 fn caught_up_peer_leaves_probe_state() {
     in_all_delivery_modes(|network| {

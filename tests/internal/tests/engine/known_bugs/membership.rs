@@ -17,12 +17,13 @@ use super::common::{
 };
 use super::variations::in_all_variations;
 
-/// The single-server membership change bug found in 2015. One leader's addition reached only a minority. The next
-/// leader immediately committed a removal, and the first then returned and committed its addition with a disjoint
-/// quorum. Here a leader starts no change until it has committed an entry of its own term.
+/// The single-server membership change bug found in 2015. One leader's addition reached only a minority. The
+/// next leader immediately committed a removal, and the first then returned and committed its addition with a
+/// disjoint quorum. Here a leader starts no change until it has committed an entry of its own term.
 ///
-/// raft-dev, "bug in single-server membership changes" (2015); `hydro-project/hydro#3192`, `atomix/copycat#23`,
-/// `AxonIQ/axon-server-se#120`, `databendlabs/openraft#2051`, `baidu/braft#182`; thesis 4.1 with its correction.
+/// raft-dev, "bug in single-server membership changes" (2015); `hydro-project/hydro#3192`,
+/// `atomix/copycat#23`, `AxonIQ/axon-server-se#120`, `databendlabs/openraft#2051`, `baidu/braft#182`; thesis
+/// 4.1 with its correction.
 #[test]
 fn leader_commits_in_own_term_before_changing_membership() {
     in_all_variations(
@@ -57,8 +58,8 @@ fn leader_commits_in_own_term_before_changing_membership() {
     );
 }
 
-/// A partitioned leader removed voters one by one until its minority could commit alone, while the three removed voters
-/// elected their own leader. Here each change waits for the previous one to commit.
+/// A partitioned leader removed voters one by one until its minority could commit alone, while the three
+/// removed voters elected their own leader. Here each change waits for the previous one to commit.
 ///
 /// `etcd-io/etcd#12133`, `eBay/NuRaft#67`, `eBay/NuRaft#107`, `RedisLabs/raft#62`; thesis 4.1.
 #[test]
@@ -94,8 +95,8 @@ fn partitioned_leader_cannot_shrink_cluster() {
 }
 
 /// Only the leader that began a change flagged it as pending, so its successor began a second one. Another
-/// implementation's check was off by one. Here the log decides: a change is pending while its entry is beyond the
-/// commit index.
+/// implementation's check was off by one. Here the log decides: a change is pending while its entry is beyond
+/// the commit index.
 ///
 /// `andrewjstone/rafter#34`, `RedisLabs/redisraft#17`, `eBay/NuRaft#107`, `andy-yx-chen/jraft#1`
 #[test]
@@ -128,8 +129,8 @@ fn inherited_change_blocks_new_change() {
     assert!(is_changed(&cluster, request));
 }
 
-/// A learner that had not heard of its promotion declined to vote, and the remaining voter could not win without it.
-/// Here every node responds by term and log, and the candidate decides whose vote counts.
+/// A learner that had not heard of its promotion declined to vote, and the remaining voter could not win
+/// without it. Here every node responds by term and log, and the candidate decides whose vote counts.
 ///
 /// `etcd-io/etcd#10998`, `tikv/raft-rs#57`, `tikv/raft-rs#58`; thesis 4.2.2.
 #[test]
@@ -143,9 +144,9 @@ fn learner_unaware_of_promotion_votes() {
     cluster.recover();
 }
 
-/// The leader crashed after the joint membership was applied everywhere, but before it replicated the entry that leaves
-/// it. The next leader waited for an apply event that had already happened, so the cluster stayed joint and rejected
-/// all changes. Here a leader leaves any joint membership that is committed.
+/// The leader crashed after the joint membership was applied everywhere, but before it replicated the entry
+/// that leaves it. The next leader waited for an apply event that had already happened, so the cluster stayed
+/// joint and rejected all changes. Here a leader leaves any joint membership that is committed.
 ///
 /// `etcd-io/etcd#12136`; thesis 4.3.
 #[test]
@@ -182,9 +183,9 @@ fn new_leader_leaves_applied_joint_membership() {
     );
 }
 
-/// The joint membership took effect when applied. One voter knew of the commit but had a short log; the new voter had
-/// the longer log but still considered itself a learner. Majorities of both sets were up, yet no node could win. Here
-/// the new voter campaigns as soon as it has the entry.
+/// The joint membership took effect when applied. One voter knew of the commit but had a short log; the new
+/// voter had the longer log but still considered itself a learner. Majorities of both sets were up, yet no
+/// node could win. Here the new voter campaigns as soon as it has the entry.
 ///
 /// `etcd-io/etcd#12359`; thesis 4.1.
 #[test]
@@ -221,9 +222,10 @@ fn new_voter_is_elected_before_learning_of_commit() {
     );
 }
 
-/// A promotion reached no node but its leader. The next leader's entry reached only the learner, which then denied the
-/// first leader a vote that it needed, and did not campaign itself. Majorities of both sets were up, yet no node could
-/// win. Here a leader sends no entries to learners until a quorum has an entry of its term.
+/// A promotion reached no node but its leader. The next leader's entry reached only the learner, which then
+/// denied the first leader a vote that it needed, and did not campaign itself. Majorities of both sets were
+/// up, yet no node could win. Here a leader sends no entries to learners until a quorum has an entry of its
+/// term.
 #[test]
 fn learner_does_not_block_elections_after_an_uncommitted_promotion() {
     for change in [MembershipChange::Promote(ids([4])), MembershipChange::SetVoters(ids([1, 2, 4]))] {
@@ -245,7 +247,8 @@ fn learner_does_not_block_elections_after_an_uncommitted_promotion() {
     }
 }
 
-/// The same deadlock, but the learner has written the later entry itself, before it knew that its demotion was committed.
+/// The same deadlock, but the learner has written the later entry itself, before it knew that its demotion
+/// was committed.
 #[test]
 fn demoted_leader_does_not_block_elections_after_an_uncommitted_promotion() {
     let mut cluster = with_learners(4, []);
@@ -272,9 +275,9 @@ fn assert_recovers_without_node_2(cluster: &mut Cluster) {
     assert_eq!(cluster.commands(4), [7]);
 }
 
-/// The next leader overwrote an uncommitted membership whose predecessor had been purged. With nothing to revert to,
-/// the node stopped or kept the overwritten one. Here the last applied membership is always known, from the snapshot if
-/// necessary, and later ones are tracked by index.
+/// The next leader overwrote an uncommitted membership whose predecessor had been purged. With nothing to
+/// revert to, the node stopped or kept the overwritten one. Here the last applied membership is always known,
+/// from the snapshot if necessary, and later ones are tracked by index.
 ///
 /// `canonical/raft#250`, `canonical/raft#323`, `canonical/raft#354`, openraft, commit `c8fccb22`;
 /// `databendlabs/openraft#346`; thesis 4.1.
@@ -321,8 +324,8 @@ fn truncated_membership_reverts_to_purged_one() {
     }
 }
 
-/// A snapshot stored the latest membership, which was uncommitted. The change was overwritten, but the snapshot
-/// restored it. Here a snapshot stores the membership as of its last entry.
+/// A snapshot stored the latest membership, which was uncommitted. The change was overwritten, but the
+/// snapshot restored it. Here a snapshot stores the membership as of its last entry.
 ///
 /// `canonical/raft#250`; Raft paper, section 7.
 #[test]
@@ -345,8 +348,8 @@ fn snapshot_excludes_uncommitted_membership() {
     assert_eq!(cluster.membership(1).voters(), &ids([1, 2, 3]));
 }
 
-/// After a restart, the latest membership in the log was treated as committed. Here nothing beyond the commit index is,
-/// so a voter that the entry removes still campaigns: it may be the only node that has the entry.
+/// After a restart, the latest membership in the log was treated as committed. Here nothing beyond the commit
+/// index is, so a voter that the entry removes still campaigns: it may be the only node that has the entry.
 ///
 /// `canonical/raft#323`; thesis 4.2.2.
 #[test]
@@ -366,12 +369,12 @@ fn restart_does_not_commit_latest_membership() {
     });
 }
 
-/// Replication to a node stopped as soon as its removal was appended, so it never learned of it and kept deposing the
-/// leader. Here the leader replicates to it for a limited time, until it knows. If it is unreachable, it later gets no
-/// vote and raises no term while the others hear from their leader.
+/// Replication to a node stopped as soon as its removal was appended, so it never learned of it and kept
+/// deposing the leader. Here the leader replicates to it for a limited time, until it knows. If it is
+/// unreachable, it later gets no vote and raises no term while the others hear from their leader.
 ///
-/// `PikaLabs/floyd#25`, `RedisLabs/redisraft#136`, `hashicorp/raft#524`, `hashicorp/raft#525`, `hashicorp/raft#526`,
-/// `hashicorp/raft#235`; thesis 4.2.3.
+/// `PikaLabs/floyd#25`, `RedisLabs/redisraft#136`, `hashicorp/raft#524`, `hashicorp/raft#525`,
+/// `hashicorp/raft#526`, `hashicorp/raft#235`; thesis 4.2.3.
 #[test]
 fn removed_node_is_notified_and_cannot_disrupt() {
     for (pre_vote, reachable) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -411,8 +414,8 @@ fn removed_node_is_notified_and_cannot_disrupt() {
     }
 }
 
-/// A node raised its term while partitioned, rejoined as a learner, and deposed the leader with every response. Here it
-/// costs at most one election, after which the leader's term exceeds its own.
+/// A node raised its term while partitioned, rejoined as a learner, and deposed the leader with every
+/// response. Here it costs at most one election, after which the leader's term exceeds its own.
 ///
 /// `hashicorp/raft#524`
 #[test]
@@ -439,11 +442,12 @@ fn learner_with_high_term_costs_at_most_one_election() {
     assert_eq!((1..=4).map(|id| cluster.term(id)).collect::<Vec<_>>(), [term; 4]);
 }
 
-/// A leader that had removed or demoted itself kept sending heartbeats, which suppressed elections, while it rejected
-/// every write. Or it left before the others knew that its removal was committed. Here it leads until the change
-/// commits, propagates the commit, and transfers leadership to the best voter.
+/// A leader that had removed or demoted itself kept sending heartbeats, which suppressed elections, while it
+/// rejected every write. Or it left before the others knew that its removal was committed. Here it leads
+/// until the change commits, propagates the commit, and transfers leadership to the best voter.
 ///
-/// openraft, commit `0023cff1`; `microsoft/CCF#5973`, `microsoft/CCF#1713`, `microsoft/CCF#2547`; thesis 4.2.2.
+/// openraft, commit `0023cff1`; `microsoft/CCF#5973`, `microsoft/CCF#1713`, `microsoft/CCF#2547`; thesis
+/// 4.2.2.
 #[test]
 fn self_removing_leader_transfers_and_steps_down() {
     for change in [MembershipChange::Remove(ids([1])), MembershipChange::Demote(ids([1]))] {
@@ -475,8 +479,9 @@ fn self_removing_leader_transfers_and_steps_down() {
     }
 }
 
-/// The same change with the leader's last messages lost, or with another voter down. The leader stays for at most the
-/// transfer timeout and keeps responding to requests afterwards, so the remaining voters can finish the change.
+/// The same change with the leader's last messages lost, or with another voter down. The leader stays for at
+/// most the transfer timeout and keeps responding to requests afterwards, so the remaining voters can finish
+/// the change.
 ///
 /// `canonical/raft#235`, `microsoft/CCF#1713`
 #[test]
@@ -523,11 +528,12 @@ fn removed_leader_still_votes() {
     assert!(cluster.leader().is_some_and(|leader| leader != 1));
 }
 
-/// A removed node's id was reused for an empty node, which replayed "its" removal and shut down. Or the leader applied
-/// the removal late and dropped the new node's progress. Here a removal is not a command: a node's status follows from
-/// the latest membership in its log.
+/// A removed node's id was reused for an empty node, which replayed "its" removal and shut down. Or the
+/// leader applied the removal late and dropped the new node's progress. Here a removal is not a command: a
+/// node's status follows from the latest membership in its log.
 ///
-/// `RedisLabs/redisraft#2`, `cockroachdb/cockroach#756`, `willemt/raft#119`, `goraft/raft#108`, `etcd-io/raft#94`
+/// `RedisLabs/redisraft#2`, `cockroachdb/cockroach#756`, `willemt/raft#119`, `goraft/raft#108`,
+/// `etcd-io/raft#94`
 #[test]
 fn reused_id_survives_its_earlier_removal() {
     for is_reachable in [true, false] {
@@ -559,9 +565,9 @@ fn reused_id_survives_its_earlier_removal() {
     }
 }
 
-/// A related bug in this library. The leader keeps a removed node's progress for a while, to notify it. A node added
-/// under the same id in that period inherited the progress, so it was eligible for promotion and never got the start of
-/// the log. Its progress must start from zero.
+/// A related bug in this library. The leader keeps a removed node's progress for a while, to notify it. A
+/// node added under the same id in that period inherited the progress, so it was eligible for promotion and
+/// never got the start of the log. Its progress must start from zero.
 #[test]
 fn reused_id_does_not_inherit_progress() {
     let mut cluster = Cluster::of(3);
@@ -586,8 +592,9 @@ fn reused_id_does_not_inherit_progress() {
     assert_eq!(cluster.commands(3), [7; 10]);
 }
 
-/// With one of three voters down, a fourth was added that did not exist yet. The quorum became three of four, so not
-/// even a repair could commit. Here a node joins as a learner and is promoted only once it responds and has caught up.
+/// With one of three voters down, a fourth was added that did not exist yet. The quorum became three of four,
+/// so not even a repair could commit. Here a node joins as a learner and is promoted only once it responds
+/// and has caught up.
 ///
 /// `f-rustrated/EastGuard#150`, `async-raft/async-raft#113`; thesis 4.2.1.
 #[test]
@@ -620,8 +627,8 @@ fn unreachable_node_is_not_promoted() {
     assert!(is_changed(&cluster, removed), "the learner can be removed");
 }
 
-/// Removing a dead node waited for its replication stream, which retried a snapshot forever. Here the remaining voters
-/// commit the removal, whatever is being sent to the removed node.
+/// Removing a dead node waited for its replication stream, which retried a snapshot forever. Here the
+/// remaining voters commit the removal, whatever is being sent to the removed node.
 ///
 /// `databendlabs/openraft#808`
 #[test]
@@ -644,13 +651,13 @@ fn removal_does_not_wait_for_removed_node() {
     assert!(!cluster.metrics(1).peers.contains_key(&3), "replication to the removed node stops");
 }
 
-/// Two nodes each bootstrapped a cluster and added the same third node, which then saw two leaders in one term and
-/// different entries with equal log ids. Or a node with data was bootstrapped again. Here only an empty node can
-/// bootstrap, once, regardless of partitions and restarts. Cluster ids in stores and connections keep two *new*
-/// clusters apart.
+/// Two nodes each bootstrapped a cluster and added the same third node, which then saw two leaders in one
+/// term and different entries with equal log ids. Or a node with data was bootstrapped again. Here only an
+/// empty node can bootstrap, once, regardless of partitions and restarts. Cluster ids in stores and
+/// connections keep two *new* clusters apart.
 ///
-/// `eBay/NuRaft#233`, `hashicorp/raft#114`, `hashicorp/raft#122`, `hashicorp/raft#336`, `seaweedfs/seaweedfs#10880`,
-/// `microsoft/CCF#4582`, `databendlabs/openraft#1557`
+/// `eBay/NuRaft#233`, `hashicorp/raft#114`, `hashicorp/raft#122`, `hashicorp/raft#336`,
+/// `seaweedfs/seaweedfs#10880`, `microsoft/CCF#4582`, `databendlabs/openraft#1557`
 #[test]
 fn initialized_node_rejects_bootstrap() {
     let initialize = |cluster: &mut Cluster, id: u64| {
@@ -693,8 +700,8 @@ fn initialized_node_rejects_bootstrap() {
     assert_matches!(initialize(&mut fresh, 1), Some(InitializeError::AlreadyInitialized { .. }));
 }
 
-/// A node had heard from a leader but received no entries yet. It bootstrapped its own cluster, so two different
-/// entries had index 1 and term 1.
+/// A node had heard from a leader but received no entries yet. It bootstrapped its own cluster, so two
+/// different entries had index 1 and term 1.
 #[test]
 fn follower_with_empty_log_rejects_bootstrap() {
     let mut cluster = Cluster::of(3);
@@ -716,8 +723,9 @@ fn follower_with_empty_log_rejects_bootstrap() {
     assert_eq!(cluster.metrics(4).last, LogId::ZERO);
 }
 
-/// A node was removed while partitioned and never told. Without pre-vote, it kept deposing the leader whenever the term
-/// check allowed. Here a member notifies it and it stops campaigning, which costs at most one election.
+/// A node was removed while partitioned and never told. Without pre-vote, it kept deposing the leader
+/// whenever the term check allowed. Here a member notifies it and it stops campaigning, which costs at most
+/// one election.
 ///
 /// `PikaLabs/floyd#25`, `RedisLabs/redisraft#136`, `hashicorp/raft#524`; thesis 4.2.3.
 #[test]
@@ -766,8 +774,9 @@ fn new_leader_counts_only_on_voters_that_have_responded() {
     }
 }
 
-/// A voter was removed while another was down, leaving one live voter of two. Nothing could commit, not even a repair.
-/// Here the removal is rejected, with an error that names the dead voter, until that voter is removed.
+/// A voter was removed while another was down, leaving one live voter of two. Nothing could commit, not even
+/// a repair. Here the removal is rejected, with an error that names the dead voter, until that voter is
+/// removed.
 ///
 /// `f-rustrated/EastGuard#150`; thesis 4.2.1.
 #[test]

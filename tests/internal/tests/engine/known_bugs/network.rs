@@ -1,4 +1,5 @@
-//! Message delivery modes: duplicates, responses from an earlier term, and writes that complete after a truncation.
+//! Message delivery modes: duplicates, responses from an earlier term, and writes that complete after a
+//! truncation.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Known bugs in linearizable reads, including lease bugs. Leases are off here, so every read needs a heartbeat round.
+//! Known bugs in linearizable reads, including lease bugs. Leases are off here, so every read needs a
+//! heartbeat round.
 
 use std::assert_matches;
 
@@ -35,9 +36,9 @@ fn depose_node_1(network: &mut Network, cluster: &mut Cluster) {
 
 /// etcd-io/etcd#741, RedisLabs/redisraft#19.
 ///
-/// A partitioned leader served reads from its local state and returned values that its successor had overwritten. Here
-/// a read completes only after a quorum has confirmed leadership, in a round that began after the read arrived (thesis
-/// 6.4).
+/// A partitioned leader served reads from its local state and returned values that its successor had
+/// overwritten. Here a read completes only after a quorum has confirmed leadership, in a round that began
+/// after the read arrived (thesis 6.4).
 #[test]
 fn deposed_leader_serves_no_read() {
     in_all_delivery_modes(|network| {
@@ -56,8 +57,8 @@ fn deposed_leader_serves_no_read() {
 
 /// deventlab/d-engine#381.
 ///
-/// Reads that were batched with heartbeat responses were confirmed by them, although the responses were older. Here a
-/// read waits for a round that starts after it, even within one step.
+/// Reads that were batched with heartbeat responses were confirmed by them, although the responses were
+/// older. Here a read waits for a round that starts after it, even within one step.
 #[test]
 fn read_is_not_confirmed_by_responses_in_same_step() {
     let mut cluster = led_by_node_1(&mut Network::once());
@@ -83,11 +84,12 @@ fn read_is_not_confirmed_by_responses_in_same_step() {
     }
 }
 
-/// etcd-io/etcd#7331 and #12762, tikv/tikv#6340 and #9239, RedisLabs/redisraft#18, #22 and #316, jmsadair/raft#65.
+/// etcd-io/etcd#7331 and #12762, tikv/tikv#6340 and #9239, RedisLabs/redisraft#18, #22 and #316,
+/// jmsadair/raft#65.
 ///
-/// A new leader did not know that its predecessor's last write was committed and acknowledged. It used its own commit
-/// index for a read, which missed the write. Here a read waits for the first entry of the leader's term (thesis 6.4),
-/// however leadership is confirmed.
+/// A new leader did not know that its predecessor's last write was committed and acknowledged. It used its
+/// own commit index for a read, which missed the write. Here a read waits for the first entry of the leader's
+/// term (thesis 6.4), however leadership is confirmed.
 #[test]
 fn new_leader_read_waits_for_first_commit() {
     in_all_delivery_modes(|network| {
@@ -116,8 +118,8 @@ fn new_leader_read_waits_for_first_commit() {
 
 /// redpanda-data/redpanda#5025, RedisLabs/redisraft#22.
 ///
-/// A new leader exposed its log tail as final, so an entry was read that no quorum had and that was later overwritten.
-/// Here the state machine holds only committed entries.
+/// A new leader exposed its log tail as final, so an entry was read that no quorum had and that was later
+/// overwritten. Here the state machine holds only committed entries.
 #[test]
 fn uncommitted_entry_is_never_read() {
     in_all_delivery_modes(|network| {
@@ -139,9 +141,9 @@ fn uncommitted_entry_is_never_read() {
 
 /// rabbitmq/ra#340.
 ///
-/// Followers remembered the last query round they had acknowledged. The next leader counted from 1, received "50", and
-/// took it as confirmation of rounds that it had never run. Here rounds are per term, a response echoes its heartbeat's
-/// round, and a round that has not been started is ignored.
+/// Followers remembered the last query round they had acknowledged. The next leader counted from 1, received
+/// "50", and took it as confirmation of rounds that it had never run. Here rounds are per term, a response
+/// echoes its heartbeat's round, and a round that has not been started is ignored.
 #[test]
 fn rounds_of_earlier_term_confirm_no_read() {
     let mut cluster = led_by_node_1(&mut Network::once());
@@ -184,8 +186,8 @@ fn rounds_of_earlier_term_confirm_no_read() {
 
 /// etcd-io/etcd#11483, #10589, #13464 and #3879, tikv/tikv#4071, RedisLabs/redisraft#30.
 ///
-/// A read that arrived before the term's first commit, or during a step-down, was silently dropped and its caller hung.
-/// Here every read completes with an error or an index, from the next leader if necessary.
+/// A read that arrived before the term's first commit, or during a step-down, was silently dropped and its
+/// caller hung. Here every read completes with an error or an index, from the next leader if necessary.
 #[test]
 fn reads_are_never_dropped_silently() {
     in_all_delivery_modes(|network| {
@@ -215,8 +217,8 @@ fn reads_are_never_dropped_silently() {
 
 /// tikv/raft-rs#220.
 ///
-/// With one voter and a learner, the leader completed a forwarded read locally and the learner hung. Here a read
-/// records the node that requested it.
+/// With one voter and a learner, the leader completed a forwarded read locally and the learner hung. Here a
+/// read records the node that requested it.
 #[test]
 fn single_voter_responds_to_learner_read() {
     in_all_delivery_modes(|network| {
@@ -238,8 +240,8 @@ fn single_voter_responds_to_learner_read() {
 
 /// scylladb/scylladb#10379, etcd-io/etcd#13464.
 ///
-/// A follower that was told to wait for index 9 served the read at 6, and a restarted node served reads before
-/// replaying its log. Here the engine returns an index to wait for, which always comes from a leader.
+/// A follower that was told to wait for index 9 served the read at 6, and a restarted node served reads
+/// before replaying its log. Here the engine returns an index to wait for, which always comes from a leader.
 #[test]
 fn follower_read_uses_leader_index() {
     in_all_delivery_modes(|network| {
@@ -266,9 +268,9 @@ fn follower_read_uses_leader_index() {
 
 /// tikv/tikv#964, sofastack/sofa-jraft#15, #24, #25 and #26.
 ///
-/// A leader derived its lease from its role and a tick count. It was suspended, another leader was elected, and on
-/// resuming it served a stale read before its first tick. Here a read needs a round, however recent the last responses
-/// are.
+/// A leader derived its lease from its role and a tick count. It was suspended, another leader was elected,
+/// and on resuming it served a stale read before its first tick. Here a read needs a round, however recent
+/// the last responses are.
 #[test]
 fn suspended_leader_serves_no_read() {
     in_all_delivery_modes(|network| {
@@ -295,8 +297,8 @@ fn suspended_leader_serves_no_read() {
 
 /// sofastack/sofa-jraft#34.
 ///
-/// The lease ran from the arrival of a response instead of from the sending of the heartbeat, so it outlasted the next
-/// election. Here a late response confirms nothing.
+/// The lease ran from the arrival of a response instead of from the sending of the heartbeat, so it outlasted
+/// the next election. Here a late response confirms nothing.
 #[test]
 fn late_responses_do_not_confirm_deposed_leader() {
     let mut cluster = led_by_node_1(&mut Network::once());
@@ -319,8 +321,9 @@ fn late_responses_do_not_confirm_deposed_leader() {
 
 /// databendlabs/openraft#2085.
 ///
-/// The opposite bug: a leader whose appends were acknowledged but whose heartbeats were not lost its lease and stepped
-/// down. Here an append response also proves contact, unless it is a repeat, which the network could have duplicated.
+/// The opposite bug: a leader whose appends were acknowledged but whose heartbeats were not lost its lease
+/// and stepped down. Here an append response also proves contact, unless it is a repeat, which the network
+/// could have duplicated.
 #[test]
 fn append_response_counts_for_check_quorum() {
     in_all_delivery_modes(|network| {
@@ -344,9 +347,9 @@ fn append_response_counts_for_check_quorum() {
 
 /// tikv/tikv#1593, #1595 and #4680, databendlabs/openraft#1747 and #1749, etcd-io/etcd#12704.
 ///
-/// A transfer target was elected despite the old leader's lease. An in-flight batch of reads renewed that lease, and
-/// the old leader served stale data. Here a read that arrives after the successor has committed needs a new round,
-/// which the old leader cannot complete.
+/// A transfer target was elected despite the old leader's lease. An in-flight batch of reads renewed that
+/// lease, and the old leader served stale data. Here a read that arrives after the successor has committed
+/// needs a new round, which the old leader cannot complete.
 #[test]
 fn transferring_leader_read_needs_new_round() {
     let mut cluster = led_by_node_1(&mut Network::once());
@@ -385,9 +388,9 @@ fn transferring_leader_read_needs_new_round() {
 /// databendlabs/openraft#1215, bakwc/PySyncObj#98, and the test data forget_leader_read_only_lease_based of
 /// etcd-io/raft.
 ///
-/// A voter that had promised not to vote was restarted, or told to forget its leader. It voted for another node while
-/// the leader was still serving lease reads. With leases off, a voter may forget, because no leader relies on its
-/// promise.
+/// A voter that had promised not to vote was restarted, or told to forget its leader. It voted for another
+/// node while the leader was still serving lease reads. With leases off, a voter may forget, because no
+/// leader relies on its promise.
 #[test]
 fn voter_forgetting_leader_causes_no_stale_read() {
     in_all_delivery_modes(|network| {

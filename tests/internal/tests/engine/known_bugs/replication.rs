@@ -1,4 +1,5 @@
-//! Known replication bugs: followers that truncate or acknowledge too much, and leaders that trust stale responses.
+//! Known replication bugs: followers that truncate or acknowledge too much, and leaders that trust stale
+//! responses.
 
 use std::cell::Cell;
 
@@ -14,7 +15,8 @@ use super::common::{append, append_response, heartbeats, ids, is_changed, matche
 use super::variations::in_all_variations;
 
 /// Every append, even an empty one, truncated the follower's log after its own entries. A late append removed
-/// acknowledged entries, which were lost when the leader crashed. Here a follower truncates only at a term conflict.
+/// acknowledged entries, which were lost when the leader crashed. Here a follower truncates only at a term
+/// conflict.
 ///
 /// openraft, commit `9540c904`; `microsoft/CCF#5991`, `eBay/NuRaft#62`, `vesoft-inc/nebula#5881`,
 /// `bakwc/PySyncObj#202`; Raft paper 5.3.
@@ -47,7 +49,8 @@ fn late_append_does_not_truncate() {
     }
 }
 
-/// The same bug end to end: a leader's appends are replayed in reverse order, it crashes, and the follower is elected.
+/// The same bug end to end: a leader's appends are replayed in reverse order, it crashes, and the follower is
+/// elected.
 #[test]
 fn replayed_appends_lose_no_committed_entry() {
     in_all_variations(
@@ -75,8 +78,9 @@ fn replayed_appends_lose_no_committed_entry() {
     );
 }
 
-/// A follower acknowledged its own last index instead of the append's. Stale entries from another leader were counted,
-/// and the leader committed entries that only it had. Here a response acknowledges the last entry of its append.
+/// A follower acknowledged its own last index instead of the append's. Stale entries from another leader were
+/// counted, and the leader committed entries that only it had. Here a response acknowledges the last entry of
+/// its append.
 ///
 /// `microsoft/CCF#6016`, `microsoft/CCF#5325`, `rabbitmq/ra#516`; Raft paper 5.3.
 #[test]
@@ -101,8 +105,8 @@ fn stale_suffix_is_not_acknowledged() {
     cluster.recover();
 }
 
-/// A nearly full log stored part of a batch, but the whole batch was acknowledged. Here a write succeeds in full or the
-/// node stops, and an acknowledgement waits until its last entry is durable.
+/// A nearly full log stored part of a batch, but the whole batch was acknowledged. Here a write succeeds in
+/// full or the node stops, and an acknowledgement waits until its last entry is durable.
 ///
 /// `hazelcast/hazelcast#14596`; thesis 3.8.
 #[test]
@@ -121,10 +125,11 @@ fn only_durable_entries_are_acknowledged() {
     assert_eq!(acknowledged(&cluster), Some(3), "the rest was not stored");
 }
 
-/// A follower committed up to the lower of the leader's commit index and its own last index, and applied stale entries
-/// from another leader. Here it commits only the prefix that is known to match.
+/// A follower committed up to the lower of the leader's commit index and its own last index, and applied
+/// stale entries from another leader. Here it commits only the prefix that is known to match.
 ///
-/// openraft, commit `9540c904`; `rabbitmq/ra#508`, `talent-plan/tinykv#191`, `etcd-io/raft#139`; Raft paper 5.3.
+/// openraft, commit `9540c904`; `rabbitmq/ra#508`, `talent-plan/tinykv#191`, `etcd-io/raft#139`; Raft paper
+/// 5.3.
 #[test]
 fn stale_suffix_is_not_committed() {
     let (ours, theirs): (&[Term], &[Term]) = (&[1, 1, 3], &[1, 1, 2]);
@@ -163,8 +168,9 @@ fn compacted(restarted_without_hint: bool) -> Cluster {
     cluster
 }
 
-/// An append from index 0 always matched, even on a compacted log, so entries 1 to 3 were appended again after 12. Here
-/// entries up to the purge point are skipped as committed, and the rest must be contiguous with the log.
+/// An append from index 0 always matched, even on a compacted log, so entries 1 to 3 were appended again
+/// after 12. Here entries up to the purge point are skipped as committed, and the rest must be contiguous
+/// with the log.
 ///
 /// `willemt/raft#118`, `RedisLabs/raft#49`; Raft paper, section 7.
 #[test]
@@ -183,9 +189,9 @@ fn append_from_index_zero_skips_purged_entries() {
     }
 }
 
-/// The entry before an append had been purged. Its unknown term was treated as a conflict, and the follower deleted its
-/// whole log, including committed entries. Here everything up to the purge point matches by definition, and a restarted
-/// node knows from its snapshot that it is committed.
+/// The entry before an append had been purged. Its unknown term was treated as a conflict, and the follower
+/// deleted its whole log, including committed entries. Here everything up to the purge point matches by
+/// definition, and a restarted node knows from its snapshot that it is committed.
 ///
 /// openraft, commits `71a290cd` and `44381b0c`; `nats-io/nats-server#7095`, `RedisLabs/raft#49`
 #[test]
@@ -204,12 +210,12 @@ fn append_after_purged_entry_is_not_a_conflict() {
     }
 }
 
-/// Reordered responses lowered the match index and moved the next index below it; two late rejections moved it before
-/// the first entry. Here the match index only grows, the next index stays above it, and a rejection counts only for the
-/// outstanding append.
+/// Reordered responses lowered the match index and moved the next index below it; two late rejections moved
+/// it before the first entry. Here the match index only grows, the next index stays above it, and a rejection
+/// counts only for the outstanding append.
 ///
-/// `microsoft/CCF#5326`, `bakwc/PySyncObj#167`, `zhebrak/raftos#25`, `ongardie/raft.tla#18`, `etcd-io/raft#149`,
-/// `andreev-io/little-raft#18`; Raft paper 5.3.
+/// `microsoft/CCF#5326`, `bakwc/PySyncObj#167`, `zhebrak/raftos#25`, `ongardie/raft.tla#18`,
+/// `etcd-io/raft#149`, `andreev-io/little-raft#18`; Raft paper 5.3.
 #[test]
 fn stale_responses_do_not_regress_progress() {
     let mut cluster = Cluster::of(3);
@@ -280,9 +286,9 @@ fn probing_ignores_duplicated_and_reordered_rejections() {
     assert_eq!(cluster.terms(2), cluster.terms(1));
 }
 
-/// A heartbeat overtook the append of the entry that it referred to. From the rejection and the acknowledgement, the
-/// leader concluded that the follower had lost an entry, and panicked. Here a heartbeat makes no such claim about the
-/// follower's log, and a rejection older than an acknowledgement is dropped.
+/// A heartbeat overtook the append of the entry that it referred to. From the rejection and the
+/// acknowledgement, the leader concluded that the follower had lost an entry, and panicked. Here a heartbeat
+/// makes no such claim about the follower's log, and a rejection older than an acknowledgement is dropped.
 ///
 /// `databendlabs/openraft#1500`
 #[test]
@@ -310,9 +316,9 @@ fn rejection_arriving_after_ack_is_ignored() {
     assert_eq!(cluster.metrics(1).peers[&2].progress, ProgressName::Replicate);
 }
 
-/// A learner came back with an empty log. Its idle leader trusted the old match index and sent only heartbeats. Here
-/// the learner detects the data loss and the leader reports it. A replacement is caught up from the start, even by an
-/// idle leader.
+/// A learner came back with an empty log. Its idle leader trusted the old match index and sent only
+/// heartbeats. Here the learner detects the data loss and the leader reports it. A replacement is caught up
+/// from the start, even by an idle leader.
 ///
 /// `ArcadeData/arcadedb#4081`, `databendlabs/openraft#1389`
 #[test]
@@ -335,9 +341,9 @@ fn idle_leader_catches_up_replacement_learner() {
     assert_eq!(cluster.commands(5), [7; 10]);
 }
 
-/// A related bug in this library. A follower that had lost acknowledged entries rejected every append. The leader never
-/// probes below the match index, so it retried the same append thousands of times a second. Heartbeats carry the match
-/// index, so the peer detects the data loss and stops participating.
+/// A related bug in this library. A follower that had lost acknowledged entries rejected every append. The
+/// leader never probes below the match index, so it retried the same append thousands of times a second.
+/// Heartbeats carry the match index, so the peer detects the data loss and stops participating.
 #[test]
 fn peer_with_lost_data_stops_participating() {
     let mut cluster = Cluster::of(3);
@@ -359,8 +365,8 @@ fn peer_with_lost_data_stops_participating() {
     assert!(cluster.commands(2).is_empty());
 }
 
-/// A follower's conflict hint never went below a window, or went back one entry per heartbeat, so finding the match
-/// took days or never ended. Here both sides skip whole terms and do not wait for heartbeats.
+/// A follower's conflict hint never went below a window, or went back one entry per heartbeat, so finding the
+/// match took days or never ended. Here both sides skip whole terms and do not wait for heartbeats.
 ///
 /// openraft, commit `6d53aa12`; `cockroachdb/cockroach#60921`; Raft paper 5.3.
 #[test]
@@ -394,8 +400,8 @@ fn long_conflicting_suffix_takes_few_round_trips() {
     }
 }
 
-/// Sent bytes counted the entries of appends built from memory, but not of those read from storage. A leader that was
-/// catching a peer up appeared to send 64 bytes per message.
+/// Sent bytes counted the entries of appends built from memory, but not of those read from storage. A leader
+/// that was catching a peer up appeared to send 64 bytes per message.
 #[test]
 fn entries_read_from_storage_count_as_sent_bytes() {
     let config = Config {
@@ -423,9 +429,9 @@ fn entries_read_from_storage_count_as_sent_bytes() {
     assert_eq!(after.0 - before.0, after.1 - before.1, "bytes sent and received differ");
 }
 
-/// Two streams caught up a lagging follower at once. After one ended and the follower had acknowledged live entries, a
-/// late message from the other truncated its log. Here there is one append path and one storage read per peer at a
-/// time; other read results are dropped.
+/// Two streams caught up a lagging follower at once. After one ended and the follower had acknowledged live
+/// entries, a late message from the other truncated its log. Here there is one append path and one storage
+/// read per peer at a time; other read results are dropped.
 ///
 /// `nats-io/nats-server#7424`, `nats-io/nats-server#7151`, `nats-io/nats-server#6944`
 #[test]
@@ -474,9 +480,9 @@ fn late_catch_up_appends_do_not_truncate() {
     assert_eq!(cluster.commands(3), (0..80).collect::<Vec<_>>());
 }
 
-/// Promoting a learner at match index 349 reset its progress. A late acknowledgement of 340 then looked like a
-/// regression, and the leader stopped. Here progress is kept as long as the node is a member, and acknowledgements only
-/// advance it.
+/// Promoting a learner at match index 349 reset its progress. A late acknowledgement of 340 then looked like
+/// a regression, and the leader stopped. Here progress is kept as long as the node is a member, and
+/// acknowledgements only advance it.
 ///
 /// `databendlabs/openraft#584`, `rabbitmq/ra#516`
 #[test]
@@ -499,8 +505,8 @@ fn promotion_keeps_learner_progress() {
     cluster.recover();
 }
 
-/// When one voter and three learners became three voters, replication to the fourth node stopped. Here the leader
-/// replicates to every member.
+/// When one voter and three learners became three voters, replication to the fourth node stopped. Here the
+/// leader replicates to every member.
 ///
 /// openraft, commit `2896b98e`
 #[test]
@@ -526,8 +532,8 @@ fn learner_is_replicated_to_across_voter_changes() {
     }
 }
 
-/// All of the above combined: two leaders with conflicting entries are partitioned in turn, and a third must keep what
-/// the second committed, despite duplicated and late messages and slow disks.
+/// All of the above combined: two leaders with conflicting entries are partitioned in turn, and a third must
+/// keep what the second committed, despite duplicated and late messages and slow disks.
 #[test]
 fn conflicting_leaders_and_late_messages_lose_nothing() {
     in_all_variations(

@@ -84,8 +84,8 @@ fn offer(cluster: &mut Cluster, id: u64, snapshot: InstallSnapshot<Test>) -> Ins
 
 // ---- entries that conflict with a snapshot ----
 
-/// Node 3 has uncommitted entries of term 1 up to `leftover`. Nodes 1 and 2 diverge from it after index 5. Node 1
-/// leads, with an empty log and a snapshot up to index 11.
+/// Node 3 has uncommitted entries of term 1 up to `leftover`. Nodes 1 and 2 diverge from it after index 5.
+/// Node 1 leads, with an empty log and a snapshot up to index 11.
 fn with_leftovers(leftover: usize) -> Cluster {
     let mut cluster = Cluster::with_config(3, purging());
     for id in 1..=3 {
@@ -107,9 +107,9 @@ fn with_leftovers(leftover: usize) -> Cluster {
 
 /// hashicorp/raft#697, databendlabs/openraft#559 and #753, RedisLabs/raft#49, etcd-io/etcd#10358.
 ///
-/// A follower installed a snapshot but kept its conflicting entries at and after the snapshot's index. The next append
-/// did not match, so the leader resent the snapshot forever. Here a log that conflicts with the snapshot's last entry
-/// is discarded entirely (Raft paper, section 7).
+/// A follower installed a snapshot but kept its conflicting entries at and after the snapshot's index. The
+/// next append did not match, so the leader resent the snapshot forever. Here a log that conflicts with the
+/// snapshot's last entry is discarded entirely (Raft paper, section 7).
 #[test]
 fn snapshot_discards_conflicting_log() {
     in_all_delivery_modes(|network| {
@@ -127,8 +127,9 @@ fn snapshot_discards_conflicting_log() {
 
 /// hashicorp/raft#704, RedisLabs/raft#49.
 ///
-/// The same bug with a crash: the snapshot was installed while the conflicting entries were still on disk. After a
-/// restart, the node campaigned with them and replicated them. Here they are durably removed before the install starts.
+/// The same bug with a crash: the snapshot was installed while the conflicting entries were still on disk.
+/// After a restart, the node campaigned with them and replicated them. Here they are durably removed before
+/// the install starts.
 #[test]
 fn conflicting_log_stays_discarded_after_crash_during_install() {
     for leftover in [8, 11, 20] {
@@ -160,9 +161,9 @@ fn conflicting_log_stays_discarded_after_crash_during_install() {
 
 /// etcd-io/etcd#1763, camunda/zeebe#6092, databendlabs/openraft#560, rabbitmq/ra#508.
 ///
-/// A delayed snapshot reached a follower that had moved past it. The follower rolled back its log and state, losing
-/// acknowledged entries. Here a snapshot at or below the commit index changes nothing, and the response reports the
-/// commit index.
+/// A delayed snapshot reached a follower that had moved past it. The follower rolled back its log and state,
+/// losing acknowledged entries. Here a snapshot at or below the commit index changes nothing, and the
+/// response reports the commit index.
 #[test]
 fn stale_snapshot_changes_nothing() {
     in_all_delivery_modes(|network| {
@@ -199,8 +200,8 @@ fn stale_snapshot_changes_nothing() {
 
 /// databendlabs/openraft#560.
 ///
-/// The same bug with a snapshot that ends after the commit index but within the log: the acknowledged suffix was
-/// truncated. Here entries after a matching snapshot are kept (Raft paper, section 7).
+/// The same bug with a snapshot that ends after the commit index but within the log: the acknowledged suffix
+/// was truncated. Here entries after a matching snapshot are kept (Raft paper, section 7).
 #[test]
 fn matching_snapshot_keeps_log_suffix() {
     let terms = [1, 2, 2, 2, 2, 2];
@@ -220,9 +221,9 @@ fn matching_snapshot_keeps_log_suffix() {
 
 /// camunda/zeebe#10202 and #4451, RATIS-2056, RATIS-1305, RATIS-2507, RedisLabs/redisraft#43.
 ///
-/// The log ended at 50 and the snapshot at 65. The log was kept, so an append at 66 left a gap. The append was
-/// rejected, or the node crashed on its next start, or as leader it could not send 51 to 65. Here the log is emptied
-/// and restarts after the snapshot, even if a crash separates the two steps.
+/// The log ended at 50 and the snapshot at 65. The log was kept, so an append at 66 left a gap. The append
+/// was rejected, or the node crashed on its next start, or as leader it could not send 51 to 65. Here the log
+/// is emptied and restarts after the snapshot, even if a crash separates the two steps.
 #[test]
 fn snapshot_beyond_log_leaves_no_gap() {
     in_all_delivery_modes(|network| {
@@ -270,9 +271,9 @@ fn snapshot_beyond_log_leaves_no_gap() {
 
 /// databendlabs/openraft (fix eed681d5), eBay/NuRaft#407, RedisLabs/redisraft#449.
 ///
-/// A snapshot was installed while entries were being applied. The apply task then reset the applied index, or reapplied
-/// entries on top of the restored state. Here both go through one queue, and nothing is queued after a pending
-/// snapshot, whatever commits meanwhile.
+/// A snapshot was installed while entries were being applied. The apply task then reset the applied index, or
+/// reapplied entries on top of the restored state. Here both go through one queue, and nothing is queued
+/// after a pending snapshot, whatever commits meanwhile.
 #[test]
 fn install_does_not_race_with_apply() {
     let terms: Vec<Term> = std::iter::once(1).chain([2; 19]).collect();
@@ -300,9 +301,9 @@ fn install_does_not_race_with_apply() {
 
 /// databendlabs/openraft#1828 (#1830).
 ///
-/// An idle leader had purged its whole log and did not know a follower's progress. It had no entry to probe with, an
-/// off-by-one comparison ruled out a snapshot, and its heartbeats suppressed elections. Here probing ends at the purge
-/// point and falls back to a snapshot.
+/// An idle leader had purged its whole log and did not know a follower's progress. It had no entry to probe
+/// with, an off-by-one comparison ruled out a snapshot, and its heartbeats suppressed elections. Here probing
+/// ends at the purge point and falls back to a snapshot.
 #[test]
 fn fully_purged_leader_sends_snapshot_to_unprobed_peer() {
     in_all_delivery_modes(|network| {
@@ -337,8 +338,8 @@ fn fully_purged_leader_sends_snapshot_to_unprobed_peer() {
 
 /// databendlabs/openraft#1706, RATIS-1241, RATIS-1305, vesoft-inc/nebula#1241 and #5240.
 ///
-/// While a follower installed a snapshot, the leader purged the entries after it, so the follower needed another one,
-/// indefinitely. Here the entries after an in-flight snapshot are retained.
+/// While a follower installed a snapshot, the leader purged the entries after it, so the follower needed
+/// another one, indefinitely. Here the entries after an in-flight snapshot are retained.
 #[test]
 fn slow_install_needs_no_second_snapshot() {
     in_all_delivery_modes(|network| {
@@ -374,8 +375,9 @@ fn slow_install_needs_no_second_snapshot() {
 
 /// databendlabs/openraft (fix 1a781e1b), vesoft-inc/nebula#5240.
 ///
-/// The latest snapshot was older than the purge point, so neither it nor the log could catch up a follower. Here only
-/// entries covered by a snapshot are purged, and a node that starts in that state builds a snapshot first.
+/// The latest snapshot was older than the purge point, so neither it nor the log could catch up a follower.
+/// Here only entries covered by a snapshot are purged, and a node that starts in that state builds a snapshot
+/// first.
 #[test]
 fn leader_rebuilds_snapshot_older_than_purge_point() {
     in_all_delivery_modes(|network| {
@@ -396,9 +398,9 @@ fn leader_rebuilds_snapshot_older_than_purge_point() {
 
 /// databendlabs/openraft (fix cf4badd0), etcd-io/etcd#2624.
 ///
-/// Entries were purged between the decision to send them and the read. The "not found" error killed the replication
-/// task, or a short read was taken for the end of the log. Here the leader re-evaluates and sends a snapshot. Entries
-/// read before the purge are not sent once their predecessor is gone.
+/// Entries were purged between the decision to send them and the read. The "not found" error killed the
+/// replication task, or a short read was taken for the end of the log. Here the leader re-evaluates and sends
+/// a snapshot. Entries read before the purge are not sent once their predecessor is gone.
 #[test]
 fn purge_during_log_read_falls_back_to_snapshot() {
     for finds in [0, 3, 19] {
@@ -430,9 +432,9 @@ fn purge_during_log_read_falls_back_to_snapshot() {
 
 /// etcd-io/etcd#10225, dgraph-io/dgraph#2707, tikv/tikv#2341, RedisLabs/raft#162.
 ///
-/// A follower was killed during a snapshot transfer, or failed to install it. The leader stayed in the snapshot state
-/// although the follower responded to heartbeats. Here the driver reports the end of every transfer, and the next one
-/// starts over.
+/// A follower was killed during a snapshot transfer, or failed to install it. The leader stayed in the
+/// snapshot state although the follower responded to heartbeats. Here the driver reports the end of every
+/// transfer, and the next one starts over.
 #[test]
 fn interrupted_snapshot_is_resent() {
     in_all_delivery_modes(|network| {
@@ -462,11 +464,12 @@ fn interrupted_snapshot_is_resent() {
     });
 }
 
-/// etcd-io/raft#110, and its test data snapshot_succeed_via_app_resp and snapshot_succeed_via_app_resp_behind.
+/// etcd-io/raft#110, and its test data snapshot_succeed_via_app_resp and
+/// snapshot_succeed_via_app_resp_behind.
 ///
-/// A follower obtained a snapshot at index 11 elsewhere. The leader kept waiting for its own at 12, although it still
-/// had entry 12. Here any acknowledgement that the log can continue from ends the snapshot state, and the rest is sent
-/// without waiting for a write.
+/// A follower obtained a snapshot at index 11 elsewhere. The leader kept waiting for its own at 12, although
+/// it still had entry 12. Here any acknowledgement that the log can continue from ends the snapshot state,
+/// and the rest is sent without waiting for a write.
 #[test]
 fn ack_within_log_ends_snapshot_state() {
     for lacks in [0, 1, 2] {
@@ -507,8 +510,9 @@ fn ack_within_log_ends_snapshot_state() {
 
 /// databendlabs/openraft (fixes 2eccb9e1 and eee8e534), logcabin/logcabin#174, camunda/zeebe#19862.
 ///
-/// A snapshot's last chunk was redelivered after the install. It opened a new, empty snapshot, which overwrote the
-/// state. Here a snapshot is one stream, and a repeated offer gets a response without its data being read.
+/// A snapshot's last chunk was redelivered after the install. It opened a new, empty snapshot, which
+/// overwrote the state. Here a snapshot is one stream, and a repeated offer gets a response without its data
+/// being read.
 #[test]
 fn repeated_snapshot_is_not_reinstalled() {
     let mut cluster = with_leftovers(5);
@@ -530,8 +534,8 @@ fn repeated_snapshot_is_not_reinstalled() {
 
 /// camunda/zeebe#19862, logcabin/logcabin#174.
 ///
-/// Chunks of two snapshots, from one leader or two, were written to the same file. Here the second snapshot is rejected
-/// while the first is being installed, and its leader retries later.
+/// Chunks of two snapshots, from one leader or two, were written to the same file. Here the second snapshot
+/// is rejected while the first is being installed, and its leader retries later.
 #[test]
 fn concurrent_snapshots_do_not_mix() {
     in_all_delivery_modes(|network| {
@@ -579,8 +583,9 @@ fn concurrent_snapshots_do_not_mix() {
 
 /// etcd-io/etcd#10864 and #9498, tikv/raft-rs#269.
 ///
-/// A voter demoted during a partition rejected every snapshot because "a voter cannot become a learner". Or a new node
-/// rejected a snapshot whose membership was new to it. Here the membership in a leader's snapshot is authoritative.
+/// A voter demoted during a partition rejected every snapshot because "a voter cannot become a learner". Or a
+/// new node rejected a snapshot whose membership was new to it. Here the membership in a leader's snapshot is
+/// authoritative.
 #[test]
 fn snapshot_membership_overrides_local_one() {
     in_all_delivery_modes(|network| {
@@ -624,8 +629,8 @@ fn snapshot_membership_overrides_local_one() {
 
 /// sofastack/sofa-jraft#1156 and #1128, databendlabs/openraft (fix cc8af8cd).
 ///
-/// Purging the whole log lost the last entry's term, so the next append referred to "index 50002 of term 0", which no
-/// follower had. Here the last purged log id is kept, in memory and on disk.
+/// Purging the whole log lost the last entry's term, so the next append referred to "index 50002 of term 0",
+/// which no follower had. Here the last purged log id is kept, in memory and on disk.
 #[test]
 fn last_purged_term_is_kept() {
     in_all_delivery_modes(|network| {
@@ -654,8 +659,8 @@ fn last_purged_term_is_kept() {
 
 /// databendlabs/openraft (fixes cc8af8cd and b390356f).
 ///
-/// "Nothing purged" and "purged up to the first entry" had the same value, so the first entry was never sent. Here the
-/// log starts at index 1, and `LogId::ZERO` stands for the position before it.
+/// "Nothing purged" and "purged up to the first entry" had the same value, so the first entry was never sent.
+/// Here the log starts at index 1, and `LogId::ZERO` stands for the position before it.
 #[test]
 fn unpurged_log_keeps_first_entry() {
     in_all_delivery_modes(|network| {
@@ -687,9 +692,10 @@ fn unpurged_log_keeps_first_entry() {
 
 /// databendlabs/openraft#1892, #1894 and #1930.
 ///
-/// A snapshot left over from an earlier cluster was accepted, although its last term exceeded its sender's, or it had a
-/// higher index but a lower term than the committed entry. The log's terms were then out of order, and a probe crashed
-/// much later. Here a snapshot is validated first: terms of committed entries never decrease.
+/// A snapshot left over from an earlier cluster was accepted, although its last term exceeded its sender's,
+/// or it had a higher index but a lower term than the committed entry. The log's terms were then out of
+/// order, and a probe crashed much later. Here a snapshot is validated first: terms of committed entries
+/// never decrease.
 #[test]
 fn impossible_snapshot_is_rejected() {
     let terms = [1, 3, 3, 3];
@@ -738,9 +744,9 @@ fn impossible_snapshot_is_rejected() {
 
 /// matrixorigin/matrixone#24966 and #24920.
 ///
-/// The membership of index 40 was stored in a snapshot at 900 and labelled 900, so it overrode later ones. Here a
-/// membership keeps its own log id, a snapshot holds the one effective at its last entry, and a snapshot with a later
-/// one is rejected.
+/// The membership of index 40 was stored in a snapshot at 900 and labelled 900, so it overrode later ones.
+/// Here a membership keeps its own log id, a snapshot holds the one effective at its last entry, and a
+/// snapshot with a later one is rejected.
 #[test]
 fn snapshot_membership_keeps_its_log_id() {
     in_all_delivery_modes(|network| {

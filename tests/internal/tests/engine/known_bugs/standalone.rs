@@ -1,4 +1,5 @@
-//! A single engine whose effects the test executes, to control steps that the cluster harness completes immediately.
+//! A single engine whose effects the test executes, to control steps that the cluster harness completes
+//! immediately.
 
 use std::time::Instant;
 

@@ -26,9 +26,10 @@ fn append(term: Term, terms: &[Term]) -> Message<Test> {
 
 /// databendlabs/openraft#1960 (#1964), #1423 and #1252.
 ///
-/// An old write and a new leader's first write were in flight. Their completions were reordered or coalesced, and the
-/// one that arrived was discarded for its old term. The leader's durable index never advanced, and the idle cluster
-/// hung at startup. Here writes are numbered, a completion covers all earlier writes, and older numbers are ignored.
+/// An old write and a new leader's first write were in flight. Their completions were reordered or coalesced,
+/// and the one that arrived was discarded for its old term. The leader's durable index never advanced, and
+/// the idle cluster hung at startup. Here writes are numbered, a completion covers all earlier writes, and
+/// older numbers are ignored.
 #[test]
 fn coalesced_or_reordered_completions_lose_nothing() {
     for order in [vec![1, 2, 3], vec![3], vec![2, 1, 3, 2, 1], vec![3, 2, 1], vec![1, 3, 3]] {
@@ -84,8 +85,9 @@ fn coalesced_or_reordered_completions_lose_nothing() {
 
 /// tikv/tikv#9349, tikv/raft-rs#417 and #410.
 ///
-/// A second snapshot was accepted before the first was written. The first completion no longer matched the log and was
-/// discarded, and the applied index later overtook the durable one. Here a completion is matched by its write id alone.
+/// A second snapshot was accepted before the first was written. The first completion no longer matched the
+/// log and was discarded, and the applied index later overtook the durable one. Here a completion is matched
+/// by its write id alone.
 #[test]
 fn completions_after_snapshot_still_count() {
     for (held, all_at_once) in [(1, false), (2, false), (5, true)] {
@@ -127,9 +129,9 @@ fn completions_after_snapshot_still_count() {
 
 /// baidu/braft#119, sofastack/sofa-jraft#1188, rabbitmq/ra#557 and #558, nats-io/nats-server#3870 and #3911.
 ///
-/// Truncation and append were separate steps, and only the append survived a crash. The old entries reappeared after
-/// the new ones, or after a gap. Here one write truncates and then appends, an older completion does not vouch for
-/// truncated entries, and no crash leaves a gap.
+/// Truncation and append were separate steps, and only the append survived a crash. The old entries
+/// reappeared after the new ones, or after a gap. Here one write truncates and then appends, an older
+/// completion does not vouch for truncated entries, and no crash leaves a gap.
 #[test]
 fn truncated_entries_do_not_reappear_after_crash() {
     for completed in 0..5 {
@@ -158,8 +160,8 @@ fn truncated_entries_do_not_reappear_after_crash() {
 
 /// tikv/raft-rs#417, databendlabs/openraft#1423.
 ///
-/// A follower's first write completes after two later leaders have each replaced entries. None of the truncated entries
-/// may be acknowledged.
+/// A follower's first write completes after two later leaders have each replaced entries. None of the
+/// truncated entries may be acknowledged.
 #[test]
 fn completion_after_truncation_acknowledges_no_truncated_entry() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1]), (2, &[1]), (3, &[1])]);
@@ -183,9 +185,9 @@ fn completion_after_truncation_acknowledges_no_truncated_entry() {
 
 /// databendlabs/openraft#1410, #1252 and #1180.
 ///
-/// The vote and the log were stored separately, and one's completion was taken to cover the other. An entry was
-/// acknowledged before its term was durable, or vice versa, and lost in a crash. Here a message waits for every write
-/// that it depends on, and writes complete in order.
+/// The vote and the log were stored separately, and one's completion was taken to cover the other. An entry
+/// was acknowledged before its term was durable, or vice versa, and lost in a crash. Here a message waits for
+/// every write that it depends on, and writes complete in order.
 #[test]
 fn messages_wait_for_both_vote_and_entry_writes() {
     let orders = ["entries, then a vote", "a vote, then entries", "a term, and nothing else"];
@@ -244,9 +246,9 @@ fn messages_wait_for_both_vote_and_entry_writes() {
 
 /// rabbitmq/ra#562.
 ///
-/// A follower applied committed entry 9, and persisted that fact, while its own write of the entry was pending. After a
-/// crash its log ended at 8, so it failed to start or applied a different entry 9. Here a node applies an entry only
-/// once it is locally durable.
+/// A follower applied committed entry 9, and persisted that fact, while its own write of the entry was
+/// pending. After a crash its log ended at 8, so it failed to start or applied a different entry 9. Here a
+/// node applies an entry only once it is locally durable.
 #[test]
 fn only_durable_entries_are_applied() {
     in_all_delivery_modes(|network| {
@@ -278,9 +280,9 @@ fn only_durable_entries_are_applied() {
 /// tarantool/tarantool#9399 and #9606, canonical/dqlite#589, apache/celeborn#1402, bakwc/PySyncObj#164,
 /// OpenNebula/one#4336.
 ///
-/// A leader's writes all failed or hung. Its heartbeats need no disk, so they suppressed elections while nothing
-/// committed. Here a failed write ends leadership and silences the node. A stalled write ends leadership and blocks
-/// campaigns until it completes.
+/// A leader's writes all failed or hung. Its heartbeats need no disk, so they suppressed elections while
+/// nothing committed. Here a failed write ends leadership and silences the node. A stalled write ends
+/// leadership and blocks campaigns until it completes.
 #[test]
 fn leader_with_failed_or_stalled_disk_is_replaced() {
     in_all_delivery_modes(|network| {
@@ -332,8 +334,8 @@ fn leader_with_failed_or_stalled_disk_is_replaced() {
 
 /// lavinmq/lavinmq#2151, tarantool/tarantool#12292.
 ///
-/// A failed write was retried and seemed to succeed, because the first attempt had discarded the data. Here a node
-/// sends nothing after a failed write, whatever completes later.
+/// A failed write was retried and seemed to succeed, because the first attempt had discarded the data. Here a
+/// node sends nothing after a failed write, whatever completes later.
 #[test]
 fn completions_after_failed_write_are_ignored() {
     let mut cluster = Cluster::with_logs(3, &[(1, &[1]), (2, &[1]), (3, &[1])]);
@@ -357,9 +359,9 @@ fn completions_after_failed_write_are_ignored() {
 
 /// databendlabs/openraft (fix 8cd24ba0), RedisLabs/redisraft#189 and #53, vesoft-inc/nebula#3415 and #2419.
 ///
-/// The store was truncated but the entry cache was not, so a leader sent stale entries as successors of the entry that
-/// had replaced their predecessor. Here cache and log are truncated together. Covers catching up a lagging peer from
-/// memory and from disk.
+/// The store was truncated but the entry cache was not, so a leader sent stale entries as successors of the
+/// entry that had replaced their predecessor. Here cache and log are truncated together. Covers catching up a
+/// lagging peer from memory and from disk.
 #[test]
 fn truncated_entries_are_never_sent() {
     in_all_delivery_modes(|network| {
@@ -393,9 +395,9 @@ fn truncated_entries_are_never_sent() {
 
 /// cockroachdb/cockroach#98721, vesoft-inc/nebula#3415.
 ///
-/// Entries read for a peer were sent although the log had been truncated during the read, or a different leadership had
-/// requested them. Here a read id belongs to one leadership, and the result is checked against the log before sending.
-/// Either check would suffice.
+/// Entries read for a peer were sent although the log had been truncated during the read, or a different
+/// leadership had requested them. Here a read id belongs to one leadership, and the result is checked against
+/// the log before sending. Either check would suffice.
 #[test]
 fn log_read_from_earlier_leadership_is_dropped() {
     let mut standalone = Standalone::leader(
@@ -438,8 +440,8 @@ fn log_read_from_earlier_leadership_is_dropped() {
 
 /// goraft/raft#69, RedisLabs/redisraft#14 and #18.
 ///
-/// A node applied its whole log on startup, including an uncommitted suffix that was later overwritten. Here it starts
-/// as a follower and applies only what it knows to be committed.
+/// A node applied its whole log on startup, including an uncommitted suffix that was later overwritten. Here
+/// it starts as a follower and applies only what it knows to be committed.
 #[test]
 fn restart_applies_only_committed_entries() {
     in_all_delivery_modes(|network| {
@@ -475,9 +477,9 @@ fn restart_applies_only_committed_entries() {
 
 /// databendlabs/openraft#1246 and #607, RedisLabs/raft#22.
 ///
-/// A restarted single voter did not know its commit index and applied nothing until the next write. Or it resumed as
-/// leader immediately and skipped a leader's initialization. Here it holds a normal election, and its first entry
-/// commits the log.
+/// A restarted single voter did not know its commit index and applied nothing until the next write. Or it
+/// resumed as leader immediately and skipped a leader's initialization. Here it holds a normal election, and
+/// its first entry commits the log.
 #[test]
 fn restarted_single_voter_applies_log_without_new_write() {
     for (hint, loses_state) in [(0, false), (1, true), (4, false), (4, true), (99, true)] {
@@ -547,8 +549,8 @@ fn empty_store_without_an_id_fails_startup() {
 
 /// databendlabs/openraft (fix 89bb48f8).
 ///
-/// A restart lost the in-memory state, but the last snapshot's index was taken as applied, so all keys were gone. Here
-/// the state is restored from the snapshot, and the log after it is replayed.
+/// A restart lost the in-memory state, but the last snapshot's index was taken as applied, so all keys were
+/// gone. Here the state is restored from the snapshot, and the log after it is replayed.
 #[test]
 fn volatile_state_is_rebuilt_from_snapshot_and_log() {
     in_all_delivery_modes(|network: &mut Network| {

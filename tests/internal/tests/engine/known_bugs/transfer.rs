@@ -10,10 +10,11 @@ use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter
 use super::common::is_timeout_now;
 use super::network::in_all_delivery_modes;
 
-/// databendlabs/openraft#1747 and #2088, hashicorp/raft#581, canonical/raft#477, tikv/tikv#19922, baidu/braft#262.
+/// databendlabs/openraft#1747 and #2088, hashicorp/raft#581, canonical/raft#477, tikv/tikv#19922,
+/// baidu/braft#262.
 ///
-/// During a transfer to a dead node, writes were redirected to it while the heartbeats for reads suppressed elections.
-/// No write succeeded for hours. Here a transfer has a deadline, after which the leader resumes.
+/// During a transfer to a dead node, writes were redirected to it while the heartbeats for reads suppressed
+/// elections. No write succeeded for hours. Here a transfer has a deadline, after which the leader resumes.
 #[test]
 fn transfer_to_dead_node_times_out() {
     in_all_delivery_modes(|network| {
@@ -43,9 +44,9 @@ fn transfer_to_dead_node_times_out() {
 
 /// rabbitmq/ra (3.1.8), RedisLabs/raft#88, camunda/camunda#62873.
 ///
-/// The target ignored `TimeoutNow` because its writes were pending, and it was never resent. Or continuous writes kept
-/// the target from catching up. Here the leader accepts no writes, sends `TimeoutNow` once the target has acknowledged
-/// the whole log, and repeats it with every heartbeat round.
+/// The target ignored `TimeoutNow` because its writes were pending, and it was never resent. Or continuous
+/// writes kept the target from catching up. Here the leader accepts no writes, sends `TimeoutNow` once the
+/// target has acknowledged the whole log, and repeats it with every heartbeat round.
 #[test]
 fn timeout_now_waits_for_catch_up_and_is_retried() {
     in_all_delivery_modes(|network| {
@@ -85,9 +86,10 @@ fn timeout_now_waits_for_catch_up_and_is_retried() {
 
 /// hashicorp/raft#306, canonical/raft#477.
 ///
-/// The target started with a pre-vote, which nodes in contact with the leader rejected, or a heartbeat of the same term
-/// made it a follower again. With five nodes, the voters shielded the leader against its own transfer. Here the target
-/// skips the pre-vote and marks its requests as a transfer, which bypasses leader stickiness.
+/// The target started with a pre-vote, which nodes in contact with the leader rejected, or a heartbeat of the
+/// same term made it a follower again. With five nodes, the voters shielded the leader against its own
+/// transfer. Here the target skips the pre-vote and marks its requests as a transfer, which bypasses leader
+/// stickiness.
 #[test]
 fn transfer_bypasses_leader_stickiness() {
     in_all_delivery_modes(|network| {
@@ -130,9 +132,9 @@ fn transfer_bypasses_leader_stickiness() {
 
 /// baidu/braft#262, databendlabs/openraft#2088.
 ///
-/// A `TimeoutNow` that arrived after another election, or after the transfer was aborted, deposed the current leader.
-/// Here it is valid only in its own term and from the node's leader. One from an aborted transfer of the same term is
-/// obeyed at most once, by a caught-up target.
+/// A `TimeoutNow` that arrived after another election, or after the transfer was aborted, deposed the current
+/// leader. Here it is valid only in its own term and from the node's leader. One from an aborted transfer of
+/// the same term is obeyed at most once, by a caught-up target.
 #[test]
 fn stale_timeout_now_is_ignored() {
     in_all_delivery_modes(|network| {

@@ -1,4 +1,5 @@
-//! Reruns a script in every delivery mode, also in those that withhold a message or a write on which it relies.
+//! Reruns a script in every delivery mode, also in those that withhold a message or a write on which it
+//! relies.
 
 use std::ops::{Deref, DerefMut};
 
@@ -7,7 +8,8 @@ use openconsensus_internal_tests::engines::{Cluster, ELECTION_TIMEOUT_MS, Letter
 
 use super::network::{Mode, Network};
 
-/// A cluster that runs a script in one mode. Outside the baseline, the run checks only safety and eventual convergence.
+/// A cluster that runs a script in one mode. Outside the baseline, the run checks only safety and eventual
+/// convergence.
 #[derive(Debug)]
 pub(super) struct Simulation {
     cluster: Cluster,
@@ -60,8 +62,8 @@ impl Simulation {
         }
     }
 
-    /// Skips an election timeout without heartbeats, makes node `id` campaign, and delivers all but the `is_lost`
-    /// messages.
+    /// Skips an election timeout without heartbeats, makes node `id` campaign, and delivers all but the
+    /// `is_lost` messages.
     pub(super) fn campaign_but(&mut self, id: u64, is_lost: impl Fn(&Letter) -> bool) {
         self.cluster.skip(ELECTION_TIMEOUT_MS);
         self.cluster.step(id, Input::ForceCampaign);

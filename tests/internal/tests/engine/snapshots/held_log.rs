@@ -185,7 +185,8 @@ fn removed_node_needs_neither_held_log_nor_a_snapshot_to_learn_of_its_removal() 
     assert_eq!(cluster.metrics(3).counters.snapshots_installed, 0);
 }
 
-/// A voter does not campaign during an install. Without a query, it would learn nothing until the install times out.
+/// A voter does not campaign during an install. Without a query, it would learn nothing until the install
+/// times out.
 #[test]
 fn voter_learns_of_its_removal_during_an_install() {
     let mut cluster = with_commands(3, manual(), 5, &[3]);

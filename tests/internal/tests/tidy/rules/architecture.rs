@@ -1,4 +1,5 @@
-//! Plants violations of each rule of ARCHITECTURE.md in copies of the real files, and checks its claims about the source.
+//! Plants violations of each rule of ARCHITECTURE.md in copies of the real files, and checks its claims about
+//! the source.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ const QUIESCE: &str = "openconsensus/src/engine/features/quiesce.rs";
 const REPLICA: &str = "openconsensus/src/driver/replica.rs";
 const TIMER: &str = "openconsensus/src/engine/timer.rs";
 
-/// Words of the table's row, the rule that enforces it, a file, and texts that the rule must reject at its end.
+/// Words of the table's row, the rule that enforces it, a file, and texts that the rule must reject at its
+/// end.
 const PLANTED: &[(&str, Rule, &str, &[&str])] = &[
     (
         "imports no driver",

@@ -1,4 +1,5 @@
-//! The boundary between the engine's protocol and its optional features, where the compiler cannot enforce it.
+//! The boundary between the engine's protocol and its optional features, where the compiler cannot enforce
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -10,7 +11,8 @@ use crate::syntax::Mutator;
 
 const ENGINE: &str = "openconsensus/src/engine";
 const PROTOCOL: &str = "openconsensus/src/engine/protocol";
-/// The parts that drivers share. They lie above the engine, so neither the protocol nor a feature can use them.
+/// The parts that drivers share. They lie above the engine, so neither the protocol nor a feature can use
+/// them.
 const DRIVING: &str = "openconsensus/src/engine/driving";
 
 /// The names in the table of ARCHITECTURE.md.
@@ -23,8 +25,8 @@ fn is_feature(source: &Source) -> bool {
     source.is_under(ENGINE) && !source.is_under(PROTOCOL) && !source.is_under(DRIVING)
 }
 
-/// The fields of `Engine`, and the mutating methods of any type, that a file of the protocol makes visible in exactly `scope`.
-/// Only such a method could lend another type mutably, so their fields need no list.
+/// The fields of `Engine`, and the mutating methods of any type, that a file of the protocol makes visible in
+/// exactly `scope`. Only such a method could lend another type mutably, so their fields need no list.
 fn mutators<'a>(source: &'a Source, scope: &'a str) -> impl Iterator<Item = &'a Mutator> {
     source.syntax.mutators.iter().filter(move |it| {
         (it.owner == "Engine" || !it.is_field)
@@ -62,7 +64,8 @@ pub(super) fn is_as_listed(source: &Source, found: &mut Findings) {
     }
 }
 
-/// Messages and replies are public, so any code can build them. A feature can send only a `Notice`, but any reply.
+/// Messages and replies are public, so any code can build them. A feature can send only a `Notice`, but any
+/// reply.
 pub(super) fn features_build_no_evidence(source: &Source, found: &mut Findings) {
     const MESSAGES: &[&str] = &["Body", "Quiesce", "Reply", "WriteResult"];
     const HARMLESS: &[&str] = &[

@@ -75,7 +75,8 @@ pub(super) fn has_one_applier(source: &Source, found: &mut Findings) {
     only_owner_calls(source, "driver/stores/applier.rs", methods, found);
 }
 
-/// Reports calls of `methods` in the layers that run a node, except in `owner` and those that [`RECOVERY`] allows.
+/// Reports calls of `methods` in the layers that run a node, except in `owner` and those that [`RECOVERY`]
+/// allows.
 fn only_owner_calls(source: &Source, owner: &str, methods: &[&str], found: &mut Findings) {
     const LAYERS: &[&str] = &["openconsensus/src/driver", "openconsensus/src/raft", "openconsensus/src/host"];
     if !LAYERS.iter().any(|layer| source.is_under(layer)) || source.path.ends_with(owner) {

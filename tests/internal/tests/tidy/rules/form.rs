@@ -111,7 +111,8 @@ fn tests_wait_for_conditions_and_do_not_sleep() {
                 }
                 _ => mention.role == Role::Call,
             };
-            // `// paces` marks a sleep that only limits a rate: the test expects nothing to have happened after it.
+            // `// paces` marks a sleep that only limits a rate: the test expects nothing to have happened
+            // after it.
             let paces = source.lines().any(|(line, text)| line == mention.line && text.contains("// paces"));
             let is_harness = source.is_under("tests/src") || source.is_under("tests/internal/src");
             if sleeps && !paces && (is_harness || source.is_test(mention.line)) {

@@ -4,8 +4,8 @@ use crate::check::{Findings, check};
 use crate::imports::{is_within, module_of, route};
 use crate::source::{Source, file, sources};
 
-/// The core's modules, lowest first. A module belongs to the longest entry that contains it, so `a::b` can lie
-/// above or below the rest of `a`.
+/// The core's modules, lowest first. A module belongs to the longest entry that contains it, so `a::b` can
+/// lie above or below the rest of `a`.
 const CORE: &[&str] = &[
     "runtime",
     "driver::write::load_control",

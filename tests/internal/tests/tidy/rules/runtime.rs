@@ -13,8 +13,8 @@ fn is_restricted(source: &Source) -> bool {
 pub(super) fn is_deterministic(source: &Source, found: &mut Findings) {
     const RANDOM: &[&str] =
         &["HashMap", "HashSet", "RandomState", "thread_rng", "rand", "fastrand", "getrandom"];
-    // The tests of codecs and digests must cover hash maps, whose order varies, and draw values from fixed seeds. The map of groups has no seed,
-    // and that of sessions does not reveal its order.
+    // The tests of codecs and digests must cover hash maps, whose order varies, and draw values from fixed
+    // seeds. The map of groups has no seed, and that of sessions does not reveal its order.
     const HASHING: &[&str] = &[
         "codec/tests.rs",
         "codec/tests/plain_bytes.rs",

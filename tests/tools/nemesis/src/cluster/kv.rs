@@ -41,8 +41,8 @@ impl Program for Kv {
 }
 
 impl Cluster<Kv> {
-    /// Waits until all nodes have the same applied index and checksum. Fails at once if two nodes differ at the same
-    /// index.
+    /// Waits until all nodes have the same applied index and checksum. Fails at once if two nodes differ at
+    /// the same index.
     async fn wait_converged(&mut self, timeout: Duration) -> Result<Checksum, Error> {
         let client = Client::from(Connection::clone(&self.client));
         // The inner result is final: divergence must not be retried.

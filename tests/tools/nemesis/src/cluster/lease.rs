@@ -44,7 +44,8 @@ impl Program for Leases {
 
     const PREFIX: &[&str] = &[];
 
-    /// The nodes also get ids, because `--peer-via` needs them. Partitions affect Raft's messages, but not the probes of discovery.
+    /// The nodes also get ids, because `--peer-via` needs them. Partitions affect Raft's messages, but not
+    /// the probes of discovery.
     fn origin(processes: &Processes, _: bool) -> Vec<String> {
         vec!["--peers".into(), processes.addresses().join(",")]
     }

@@ -1,8 +1,8 @@
 //! The workload of `lease`, and its specification.
 //!
-//! The model needs no clock, because each grant reveals its log time. A short lease may vanish at any moment, but no other holder's grant
-//! may then be older than its expiry. A long lease outlasts the run.
-//! A query uses its node's estimate of log time, so it bounds no grant.
+//! The model needs no clock, because each grant reveals its log time. A short lease may vanish at any moment,
+//! but no other holder's grant may then be older than its expiry. A long lease outlasts the run. A query uses
+//! its node's estimate of log time, so it bounds no grant.
 
 use openconsensus_tests::linearizability::{Marks, Model};
 use serde::{Deserialize, Serialize};

@@ -17,7 +17,8 @@ pub(super) struct Endpoints {
     outdated: Vec<Weak<Vec<String>>>,
 }
 
-/// Starts afresh when the endpoints change, as a new process would. It then accepts any cluster that it finds there.
+/// Starts afresh when the endpoints change, as a new process would. It then accepts any cluster that it finds
+/// there.
 pub(super) struct Balanced {
     endpoints: watch::Receiver<Arc<Vec<String>>>,
     options: ClientOptions,

@@ -171,7 +171,8 @@ impl<'a> Fleet<'a> {
         &self.rollout.folder
     }
 
-    /// Runs a command of the program to its end. It gets a certificate if it `is_client` of a cluster with TLS.
+    /// Runs a command of the program to its end. It gets a certificate if it `is_client` of a cluster with
+    /// TLS.
     pub(super) fn run(&self, args: &[&str], is_client: bool) -> Result<(), Error> {
         let tls = self.tls_flags("certs").filter(|_| is_client && self.scenario.has_tls);
         // The proxies run on other threads of the runtime meanwhile.

@@ -1,7 +1,7 @@
 //! A network in which each machine has a loopback address of its own, and any pair of machines can be cut.
 //!
-//! A node advertises a proxy, which finds the calling process in `/proc`. So a cut affects every call between two nodes, also those
-//! of discovery, without a flag on either. Clients are never cut.
+//! A node advertises a proxy, which finds the calling process in `/proc`. So a cut affects every call between
+//! two nodes, also those of discovery, without a flag on either. Clients are never cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

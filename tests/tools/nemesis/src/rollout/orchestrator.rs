@@ -1,4 +1,5 @@
-//! An orchestrator that changes one node at a time while all are ready, and the operator who corrects a stalled rollout.
+//! An orchestrator that changes one node at a time while all are ready, and the operator who corrects a
+//! stalled rollout.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -14,7 +15,8 @@ use crate::Error;
 use crate::cluster::LeaseModel;
 use crate::load::Load;
 
-/// How long a write may take to commit. Shorter than a client's timeout, so that the history has no unknown outcome yet.
+/// How long a write may take to commit. Shorter than a client's timeout, so that the history has no unknown
+/// outcome yet.
 const WRITE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long the nodes may take to become ready if nothing is wrong.
 pub(super) const READY_DEADLINE: Duration = Duration::from_secs(45);
@@ -57,7 +59,8 @@ impl Orchestrator<'_> {
         poll(READY_DEADLINE, POLL_INTERVAL, configure).await.map_err(|last| format!("no bootstrap: {last}"))
     }
 
-    /// Makes the scenario's move on each node until the rollout stalls, and then rolls back the nodes that have the mistake.
+    /// Makes the scenario's move on each node until the rollout stalls, and then rolls back the nodes that
+    /// have the mistake.
     pub(super) async fn roll_out(&mut self, load: &Load<LeaseModel>) -> Result<(), Error> {
         self.require_write(load, "before the rollout").await?;
         self.await_ready(READY_DEADLINE, false)
@@ -113,7 +116,8 @@ impl Orchestrator<'_> {
         Ok(())
     }
 
-    /// Waits until all nodes are ready. If they are not, checks that the cluster still works, and corrects the node `latest`.
+    /// Waits until all nodes are ready. If they are not, checks that the cluster still works, and corrects
+    /// the node `latest`.
     async fn settle(&mut self, latest: usize, load: &Load<LeaseModel>) -> Result<(), Error> {
         let Scenario { updates_members, has_autopilot, .. } = self.scenario;
         let mistake = self.fleet.nodes[latest].mistake;
@@ -142,7 +146,8 @@ impl Orchestrator<'_> {
         self.say(load, &format!("all are ready: {} {machine}", if is_graceful { "stop" } else { "kill" }));
         self.fleet.nodes[index].stop(is_graceful).await?;
         self.endpoints.publish(self.fleet.endpoints());
-        // Sometimes the next start overtakes the election. A moved node can then win it at an address that no member knows.
+        // Sometimes the next start overtakes the election. A moved node can then win it at an address that no
+        // member knows.
         if self.rng.u8(0..4) < if self.scenario.step == Move::Relocate { 3 } else { 1 } {
             return Ok(());
         }
@@ -208,7 +213,8 @@ impl Orchestrator<'_> {
         }
     }
 
-    /// Runs `member address` for a node that has moved, and `member remove` for a member at an address that has no node.
+    /// Runs `member address` for a node that has moved, and `member remove` for a member at an address that
+    /// has no node.
     pub(super) async fn update_members(&self, admin: &Admin) -> Result<(), Error> {
         let nodes = &self.fleet.nodes;
         let update = async {

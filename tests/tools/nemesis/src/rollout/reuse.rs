@@ -1,5 +1,5 @@
-//! Legitimate operations on machines that a serving cluster lists, but where it has no member. No guard may stop
-//! either cluster, or stall a restart.
+//! Legitimate operations on machines that a serving cluster lists, but where it has no member. No guard may
+//! stop either cluster, or stall a restart.
 
 use std::net::Ipv4Addr;
 
@@ -33,7 +33,8 @@ impl Operation {
 }
 
 impl Orchestrator<'_> {
-    /// Takes a backup, and restores the cluster if `seed` says so. That precedes the load, whose writes it would lose.
+    /// Takes a backup, and restores the cluster if `seed` says so. That precedes the load, whose writes it
+    /// would lose.
     pub(super) async fn prepare_reuse(&mut self, seed: u64) -> Result<(), Error> {
         let (backup, endpoints) = (self.fleet.folder().join(BACKUP), self.endpoints.list().join(","));
         self.fleet.run(&["backup", text(&backup)?, "--endpoints", &endpoints], true)?;
@@ -127,7 +128,8 @@ impl Orchestrator<'_> {
         self.fleet.run(&[&line, flags].concat(), false)
     }
 
-    /// Starts `nodes` with a list of only themselves, and returns them once they are ready. They get no clients.
+    /// Starts `nodes` with a list of only themselves, and returns them once they are ready. They get no
+    /// clients.
     pub(super) async fn start_apart(&mut self, mut nodes: Vec<Node>) -> Result<Vec<Node>, Error> {
         let (list, first) = (machines(&nodes), self.fleet.nodes.len());
         give_list(&mut nodes, &list);

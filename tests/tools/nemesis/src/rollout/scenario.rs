@@ -1,4 +1,5 @@
-//! What a seed stands for: a cluster, the move that an orchestrator makes on each node, and the mistake that comes with it.
+//! What a seed stands for: a cluster, the move that an orchestrator makes on each node, and the mistake that
+//! comes with it.
 
 /// What the orchestrator does to one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +56,8 @@ pub(super) enum Cut {
     FromLast,
 }
 
-/// Each move, and whether the operator tells the cluster of changed addresses, with `member address` or `member remove`.
+/// Each move, and whether the operator tells the cluster of changed addresses, with `member address` or
+/// `member remove`.
 const MOVES: [(Move, bool); 6] = [
     (Move::Restart, true),
     (Move::Wipe, true),
@@ -65,7 +67,8 @@ const MOVES: [(Move, bool); 6] = [
     (Move::Surge, false),
 ];
 
-/// Their number has no factor in common with that of the moves, so consecutive seeds vary both, and reach every pair.
+/// Their number has no factor in common with that of the moves, so consecutive seeds vary both, and reach
+/// every pair.
 const MISTAKES: [Option<Mistake>; 17] = [
     None,
     Some(Mistake::Tls),
@@ -127,8 +130,8 @@ impl Scenario {
         }
     }
 
-    /// A cluster of full replicas, for a run that has strays instead of a rollout. Autopilot alternates once the seeds have
-    /// reached each kind of stray.
+    /// A cluster of full replicas, for a run that has strays instead of a rollout. Autopilot alternates once
+    /// the seeds have reached each kind of stray.
     pub(super) fn without_rollout(seed: u64, rng: &mut fastrand::Rng) -> Self {
         Self {
             has_autopilot: seed / 28 % 2 == 1,

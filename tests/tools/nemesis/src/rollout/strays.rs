@@ -1,4 +1,5 @@
-//! Starts processes beside a serving cluster. They must not stop it, lower its fault tolerance, or lose its writes.
+//! Starts processes beside a serving cluster. They must not stop it, lower its fault tolerance, or lose its
+//! writes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -107,7 +108,8 @@ impl Orchestrator<'_> {
         self.destroy_strays((directory, place) == (Directory::Empty, Place::Listed), load).await
     }
 
-    /// The cluster must then survive the loss of any member. `is_requested` if the stray was added as the runbook says.
+    /// The cluster must then survive the loss of any member. `is_requested` if the stray was added as the
+    /// runbook says.
     async fn destroy_strays(&mut self, is_requested: bool, load: &Load<LeaseModel>) -> Result<(), Error> {
         for mut stray in self.fleet.nodes.split_off(3) {
             stray.stop(false).await?;

@@ -63,7 +63,8 @@ impl BankWorkload {
         }
     }
 
-    /// Stops the tellers, and checks that the store has each of their committed transactions and no failed one.
+    /// Stops the tellers, and checks that the store has each of their committed transactions and no failed
+    /// one.
     pub(super) async fn close(&mut self, timeout: Duration) -> Result<(), Error> {
         self.bank.close();
         while let Some(result) = self.tellers.join_next().await {

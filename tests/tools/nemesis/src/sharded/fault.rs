@@ -20,7 +20,8 @@ pub(super) enum ShardsFault {
     CutClients,
     /// A host restarts with an empty data directory.
     LoseDisk,
-    /// A host of another deployment takes the id and address of a host, and names this deployment in `--join`.
+    /// A host of another deployment takes the id and address of a host, and names this deployment in
+    /// `--join`.
     CrossDeployments,
 }
 

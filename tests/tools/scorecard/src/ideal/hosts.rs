@@ -17,7 +17,8 @@ const LINK_PERCENT: u64 = 90;
 const DISK_DIVISOR: u64 = 10;
 /// The default of `snapshots_max`.
 const SNAPSHOTS_MAX: u64 = 8;
-/// The default of `tail_bytes_max`, which a host may cache for all its lagging peers, and as much again for the writes in flight.
+/// The default of `tail_bytes_max`, which a host may cache for all its lagging peers, and as much again for
+/// the writes in flight.
 const MEMORY_BYTES: u64 = 2 * 32 * MIB;
 
 /// Unless the operation needs it, there is no change of leader, failure, snapshot or fault.
@@ -51,7 +52,8 @@ pub(super) fn ideal(operation: Operation, it: &Surroundings) -> Figures {
             ideal[Figure::Log] = (it.disk_bytes.unwrap_or(0) / DISK_DIVISOR + excess) / KIB;
         }
         Operation::NeededSnapshot => {
-            // The leader notices the crash, the snapshots in progress end, and those that it needs run together.
+            // The leader notices the crash, the snapshots in progress end, and those that it needs run
+            // together.
             let gap = pause + election_max + 2 * snapshot_time(it);
             (ideal[Figure::Gap], ideal[Figure::Wait], work) = (gap, gap, gap - pause);
             (ideal[Figure::Builds], ideal[Figure::Snapshots]) = (it.groups, it.groups);
@@ -76,7 +78,8 @@ pub(super) fn ideal(operation: Operation, it: &Surroundings) -> Figures {
                 (MEMORY_BYTES / KIB, neighbours.groups * SLOW_HOST_COMMANDS * SLOW_HOST_PERIOD);
         }
         Operation::SlowReceivers => {
-            // The transfers in progress, half of them to each slow host, end first. Its own may then run one at a time.
+            // The transfers in progress, half of them to each slow host, end first. Its own may then run one
+            // at a time.
             let slow = SNAPSHOTS_MAX / 2 * it.costs.stream_bytes() / THIN_DOWNLINK_BYTES_PER_MS;
             work = slow + it.groups * snapshot_time(it);
             (ideal[Figure::Builds], ideal[Figure::Snapshots]) = (it.groups, it.groups);

@@ -7,7 +7,8 @@ use crate::surroundings::{Costs, GIB, KIB, Load, MIB, Neighbours, SECOND, Sickne
 
 /// The commands that each neighbour has missed in [`Operation::HostReturns`].
 pub(crate) const MISSED_COMMANDS: u64 = 32;
-/// The time between two commands in [`Operation::FillDisk`], and in [`Operation::SlowHost`], which sends more copies.
+/// The time between two commands in [`Operation::FillDisk`], and in [`Operation::SlowHost`], which sends more
+/// copies.
 pub(crate) const FILL_PERIOD: u64 = 30;
 pub(crate) const SLOW_HOST_PERIOD: u64 = 40;
 /// The commands that each neighbour gets in [`Operation::SlowHost`].

@@ -65,7 +65,8 @@ async fn call(group: GroupId) -> bool {
     is_ok
 }
 
-/// Retries a read, and what a change of leader has certainly not written. Returns the name of any other error.
+/// Retries a read, and what a change of leader has certainly not written. Returns the name of any other
+/// error.
 async fn with_retries(group: GroupId, call: Call) -> Result<(), String> {
     loop {
         if let Some(node) = entry_point(group) {

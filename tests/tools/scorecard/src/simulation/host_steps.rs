@@ -198,7 +198,8 @@ fn count_failed_transfers(count: usize) {
     (0..count).for_each(|_| world(|world| world.meter.count_noted(Figure::Failed, "failed_transfer")));
 }
 
-/// Counts the changes of leader that it would still take until the healthy hosts other than 1 lead equal shares.
+/// Counts the changes of leader that it would still take until the healthy hosts other than 1 lead equal
+/// shares.
 fn count_misplaced_leaders() {
     let it = surroundings();
     let successors = Vec::from_iter((2..=it.voters).filter(|id| !it.is_sick(*id)));

@@ -44,7 +44,8 @@ pub(super) fn address(id: u64) -> String {
     surroundings().priority(id).to_string()
 }
 
-/// The measured groups. They come after the neighbours, so a queue in the order of the ids does them no favour.
+/// The measured groups. They come after the neighbours, so a queue in the order of the ids does them no
+/// favour.
 pub(super) fn groups() -> RangeInclusive<GroupId> {
     neighbours().end() + 1..=*all_groups().end()
 }
@@ -162,7 +163,8 @@ fn host(id: u64) -> anyhow::Result<Host<App>> {
     }
 }
 
-/// Waits until each running node with a state has served a linearizable read, and so has applied all that was committed.
+/// Waits until each running node with a state has served a linearizable read, and so has applied all that was
+/// committed.
 pub(super) async fn until_all_serve() {
     let serves = async |node: Raft<App>| {
         while node.read().await.is_err() {

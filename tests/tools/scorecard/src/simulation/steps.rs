@@ -144,7 +144,8 @@ async fn restart_often() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds the `standbys` as learners, stops the voter `dead`, and waits until autopilot has given the standbys their votes.
+/// Adds the `standbys` as learners, stops the voter `dead`, and waits until autopilot has given the standbys
+/// their votes.
 async fn run_autopilot(standbys: &[u64], dead: Option<u64>) -> anyhow::Result<()> {
     let leader = groups().find_map(leader).context("no node leads")?;
     for id in standbys {
@@ -237,7 +238,8 @@ async fn back_up(group: GroupId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes backups from node 1 until the cell's shortest measurement ends. A failure counts like that of a client's call.
+/// Takes backups from node 1 until the cell's shortest measurement ends. A failure counts like that of a
+/// client's call.
 pub(super) async fn keep_backing_up() {
     let end = now() + surroundings().watch;
     while now() < end {

@@ -1,4 +1,5 @@
-//! The application and its stores, which take the time that the surroundings say, and keep no data but the log and the sessions.
+//! The application and its stores, which take the time that the surroundings say, and keep no data but the
+//! log and the sessions.
 
 use std::collections::BTreeMap;
 use std::io;

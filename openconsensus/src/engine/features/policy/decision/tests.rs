@@ -6,8 +6,8 @@ const LATE: Trouble = Trouble::CommitLate { is_stalled: true };
 const APPLY: Trouble =
     Trouble::ApplyLate { fault: HealthFault::ApplyStalled, delay: Duration::from_secs(5), applied: 90 };
 
-/// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the `predecessor`, and have led `earlier`
-/// or `lately`.
+/// Node 1 leads, and `voters` describes the nodes from 2 on. A voter may also be the `claimant` or the
+/// `predecessor`, and have led `earlier` or `lately`.
 fn decide(troubles: &[Trouble], voters: &str, attempt: Attempt, returns: usize) -> String {
     let words = || (2_u64..).zip(voters.split(','));
     let marked = |mark| words().find_map(|(id, words)| words.contains(mark).then_some(id));

@@ -155,7 +155,8 @@ impl ApplyDelay {
         self.current(now).max(self.sample.delay)
     }
 
-    /// From which delay a peer of this leader applies late. A command or a load that takes long here takes long on every node.
+    /// From which delay a peer of this leader applies late. A command or a load that takes long here takes
+    /// long on every node.
     pub(in crate::engine) fn limit_for_peers(&self, now: Instant, config: &ValidConfig) -> Duration {
         let current = self.backlog().map_or_default(|backlog| backlog.sample(now));
         millis(config.election_timeout_ms) + current.in_machine.max(self.sample.in_machine) * 3 / 2

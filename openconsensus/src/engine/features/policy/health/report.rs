@@ -47,7 +47,8 @@ impl SentReport {
 pub(in crate::engine) struct ReceivedReport {
     pub(in crate::engine) report: HealthReport,
     pub(in crate::engine) at: Instant,
-    /// When it last reported a stalled disk. The report of its recovery may arrive before its first heartbeat response.
+    /// When it last reported a stalled disk. The report of its recovery may arrive before its first heartbeat
+    /// response.
     pub(in crate::engine) stalled_at: Option<Instant>,
     /// The latest time of a report plus its apply delay. The time left until then counts as the peer's recent
     /// delay.
@@ -87,8 +88,9 @@ impl ReceivedReport {
 }
 
 impl<C: TypeConfig> Policy<C> {
-    /// Reports to `leader` at once if more than the progress of `apply` has changed, and otherwise at most once per
-    /// election timeout. While it lags it has no such limit, because the leader may be waiting for it to catch up.
+    /// Reports to `leader` at once if more than the progress of `apply` has changed, and otherwise at most
+    /// once per election timeout. While it lags it has no such limit, because the leader may be waiting for
+    /// it to catch up.
     pub(in crate::engine) fn report_health(
         &mut self,
         node: &NodeView<'_, C>,

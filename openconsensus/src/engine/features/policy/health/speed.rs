@@ -94,7 +94,8 @@ struct Comparison<C: TypeConfig> {
     peers: BTreeMap<C::NodeId, (Speed, Instant)>,
     log: Record,
     machine: Record,
-    /// Rises with time while this node leads and a transfer would pay, and otherwise falls. It was updated at `timed_at`.
+    /// Rises with time while this node leads and a transfer would pay, and otherwise falls. It was updated at
+    /// `timed_at`.
     outpaced_for: Duration,
     timed_at: Instant,
 }

@@ -67,8 +67,9 @@ impl<C: TypeConfig> Policy<C> {
         Some(self.priorities.as_ref()?.probation?.ends)
     }
 
-    /// The period is longer for each voter that outranks this one, so that leadership moves once and not rank by rank. Jitter spreads
-    /// the groups of a host. It has its own generator, which leaves election timeouts as they are without priorities.
+    /// The period is longer for each voter that outranks this one, so that leadership moves once and not rank
+    /// by rank. Jitter spreads the groups of a host. It has its own generator, which leaves election timeouts
+    /// as they are without priorities.
     fn next_probation_end(&self, node: &NodeView<'_, C>) -> Instant {
         let period_ms = probation_period(node.config).as_millis() as u64;
         let voters = node.log.membership().voters().iter();

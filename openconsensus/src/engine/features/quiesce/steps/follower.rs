@@ -9,13 +9,15 @@ use crate::engine::timer::Timer;
 use crate::types::{LogId, TypeConfig};
 
 impl<C: TypeConfig> Engine<C> {
-    /// Whether this follower holds writes only until its leader responds to a wake-up. A write forwarded to a failed leader would have an
-    /// unknown outcome. The hold lasts one round trip, or at most an election timeout, so a driver should not reject writes for it.
+    /// Whether this follower holds writes only until its leader responds to a wake-up. A write forwarded to a
+    /// failed leader would have an unknown outcome. The hold lasts one round trip, or at most an election
+    /// timeout, so a driver should not reject writes for it.
     pub fn is_waking(&self) -> bool {
         self.quiescence.awaits_leader() && self.followed().is_some()
     }
 
-    /// Decides on a quiesce request of a leader whose log ends with `last`. Returns whether this node is now quiesced.
+    /// Decides on a quiesce request of a leader whose log ends with `last`. Returns whether this node is now
+    /// quiesced.
     pub(in crate::engine) fn accept_quiesce(&mut self, now: Instant, last: LogId) -> bool {
         let readiness = Readiness {
             is_idle: !self.has_local_work() && self.log().last() == last,
@@ -61,8 +63,8 @@ impl<C: TypeConfig> Engine<C> {
         if is_local {
             self.wake_others();
         }
-        // The peer that has woken this node may be unable to reach the leader, and any wake-up may be lost. If the leader itself has
-        // woken it, `end_waking` stops the timer at once.
+        // The peer that has woken this node may be unable to reach the leader, and any wake-up may be lost.
+        // If the leader itself has woken it, `end_waking` stops the timer at once.
         self.timers.set(Timer::Tick, if is_local { now + self.retry_after() } else { now });
     }
 

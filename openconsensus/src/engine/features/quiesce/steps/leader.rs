@@ -13,7 +13,8 @@ impl<C: TypeConfig> Engine<C> {
         self.quiescence.is_quiet(now, self.config()) && self.has_quorum_contact(now) && self.is_idle(now)
     }
 
-    /// Decides whether the next heartbeat round requests quiescence, and forgets acceptances that no longer hold.
+    /// Decides whether the next heartbeat round requests quiescence, and forgets acceptances that no longer
+    /// hold.
     pub(in crate::engine) fn prepare_quiesce(&mut self, now: Instant) -> bool {
         let (offers, timeout_ms) = (self.may_quiesce(now), self.config().election_timeout_ms_max());
         if !offers {
@@ -42,7 +43,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// A heartbeat response shows that its sender is awake, unless a response to a later round has overtaken it.
+    /// A heartbeat response shows that its sender is awake, unless a response to a later round has overtaken
+    /// it.
     pub(in crate::engine) fn note_awake(&mut self, now: Instant, from: C::NodeId, round: u64) {
         let Some(Quiescing { quiescence, mut leader, .. }) = self.lend_presences() else { return };
         if leader.peers.get(&from).is_some_and(|peer| peer.liveness.acked_round() == round) {
@@ -98,7 +100,8 @@ impl<C: TypeConfig> Engine<C> {
         }
     }
 
-    /// Whether the pending tick would find nothing to do. While a commit is delayed, more work is expected, so the tick stays.
+    /// Whether the pending tick would find nothing to do. While a commit is delayed, more work is expected,
+    /// so the tick stays.
     #[inline(always)]
     fn has_finished_work(&self, now: Instant) -> bool {
         self.log().committed() == self.log().last().index
@@ -134,7 +137,8 @@ impl<C: TypeConfig> Engine<C> {
         self.probe_overdue_appends();
     }
 
-    /// Whether writes have paused, and the followers have yet to acknowledge the commit index: the last `Commit` may be lost.
+    /// Whether writes have paused, and the followers have yet to acknowledge the commit index: the last
+    /// `Commit` may be lost.
     pub(in crate::engine) fn must_confirm_commit(&self, now: Instant) -> bool {
         self.quiescence.confirms_at(self.config()) <= now && self.duty(now) == Duty::Commit
     }

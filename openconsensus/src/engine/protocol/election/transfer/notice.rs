@@ -1,8 +1,9 @@
 //! Keeps forwarded writes from failing during a leadership transfer.
 //!
-//! A follower cannot resubmit a write that it has forwarded. So the leader announces the transfer, and each follower then holds new
-//! writes until it knows the next leader. It acknowledges the notice once the writes that it has already forwarded have their responses.
-//! The leader accepts such writes, and delays `TimeoutNow`, until they have drained.
+//! A follower cannot resubmit a write that it has forwarded. So the leader announces the transfer, and each
+//! follower then holds new writes until it knows the next leader. It acknowledges the notice once the writes
+//! that it has already forwarded have their responses. The leader accepts such writes, and delays
+//! `TimeoutNow`, until they have drained.
 //!
 //! Every wait has a deadline, so a lost notice costs a short delay or a failed write.
 
@@ -19,7 +20,8 @@ use crate::types::TypeConfig;
 /// The leader's wait for forwarded writes.
 #[derive(Clone, Debug)]
 pub(super) struct Drain<C: TypeConfig> {
-    /// The followers that have forwarded a request in this term, and have not acknowledged the notice. Never empty.
+    /// The followers that have forwarded a request in this term, and have not acknowledged the notice. Never
+    /// empty.
     peers: BTreeSet<C::NodeId>,
     deadline: Instant,
 }
@@ -27,7 +29,8 @@ pub(super) struct Drain<C: TypeConfig> {
 fingerprint!(Drain<C> { node_set: peers; deadline: deadline });
 
 impl<C: TypeConfig> Leader<C> {
-    /// Tells the followers of a transfer to `target`. Returns the wait for their writes, if any has forwarded one before.
+    /// Tells the followers of a transfer to `target`. Returns the wait for their writes, if any has forwarded
+    /// one before.
     pub(super) fn announce_transfer(
         &self,
         cx: &mut Context<'_, C>,

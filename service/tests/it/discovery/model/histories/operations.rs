@@ -100,7 +100,8 @@ impl World {
         self.check_availability()
     }
 
-    /// Starts an empty node. If it is not pinned and its list leads to two clusters, the operator corrects the list.
+    /// Starts an empty node. If it is not pinned and its list leads to two clusters, the operator corrects
+    /// the list.
     fn join(&mut self, cluster: usize, at: char) -> Outcome {
         self.log.push(format!("add {at} to {cluster}"));
         self.nodes.remove(&at);
@@ -177,7 +178,8 @@ impl World {
         self.start(at, list.clone())
     }
 
-    /// All machines fail, and the operator restores or recovers the cluster on one of them, or on a spare one.
+    /// All machines fail, and the operator restores or recovers the cluster on one of them, or on a spare
+    /// one.
     fn replace_cluster(&mut self, old: usize) -> Outcome {
         let at = self.shuffled(&self.spares() | &self.voters(old))[0];
         self.log.push(format!("lose {old}"));
@@ -200,7 +202,8 @@ impl World {
         self.start_cluster(at, [at].into())
     }
 
-    /// Leaves a used directory. The operator may also have forgotten `--no-fence`, and may list empty machines.
+    /// Leaves a used directory. The operator may also have forgotten `--no-fence`, and may list empty
+    /// machines.
     fn rehearse(&mut self, source: usize) -> Outcome {
         let (Some(at), fences) = (self.spare(), self.rng.bool()) else { return Ok(()) };
         let cluster = self.restore(source, at, fences);
@@ -243,7 +246,8 @@ impl World {
         self.start(at, self.clusters[cluster].list.clone())
     }
 
-    /// A mistake: the operator gives a running voter of another cluster this one's list, and later its own cluster's.
+    /// A mistake: the operator gives a running voter of another cluster this one's list, and later its own
+    /// cluster's.
     fn lend_member(&mut self, cluster: usize) -> Outcome {
         let is_spare_voter = |node: &Node| {
             let own = &self.clusters[node.cluster];
@@ -297,7 +301,8 @@ impl World {
         let cluster = &mut self.clusters[self.nodes[&at].cluster];
         (cluster.is_wanted, cluster.list) = (true, list.clone());
         self.start(at, list.clone())?;
-        // A lost cluster has returned, and has a member at this address. The operator stops it, and restores again.
+        // A lost cluster has returned, and has a member at this address. The operator stops it, and restores
+        // again.
         let has_returned = |id: &usize| {
             !self.clusters[*id].is_wanted && self.leader(*id).is_some() && self.voters(*id).contains(&at)
         };

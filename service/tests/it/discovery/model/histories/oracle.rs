@@ -45,8 +45,8 @@ impl World {
         Ok(())
     }
 
-    /// The second property. At a limit, the manual's remedy must work: a restart with only the members listed,
-    /// after an unfenced old cluster has been shut down.
+    /// The second property. At a limit, the manual's remedy must work: a restart with only the members
+    /// listed, after an unfenced old cluster has been shut down.
     pub(super) fn check_availability(&mut self) -> Outcome {
         let members = self.machines(|node| self.clusters[node.cluster].is_wanted);
         for at in &members {
@@ -74,7 +74,8 @@ impl World {
         stopped.map_or(Ok(()), |at| Err(format!("the member {at} does not serve")))
     }
 
-    /// A pinned member that has served, or one of a cluster of several, must not even exit once, since no service manager restarts it then.
+    /// A pinned member that has served, or one of a cluster of several, must not even exit once, since no
+    /// service manager restarts it then.
     pub(super) fn check_started(&self, at: char) -> Outcome {
         let (node, cluster) = (&self.nodes[&at], &self.clusters[self.nodes[&at].cluster]);
         let is_unchecked = cluster.origin.is_some() && node.files.passed.is_none();
@@ -153,8 +154,8 @@ impl World {
         !others.is_empty() && self.gained(at).iter().all(is_listed)
     }
 
-    /// The addresses that the node has not listed in its last run, other than those of members. A single node with
-    /// any such address may be a used machine, so its whole list counts.
+    /// The addresses that the node has not listed in its last run, other than those of members. A single node
+    /// with any such address may be a used machine, so its whole list counts.
     fn gained(&self, at: char) -> List {
         let node = &self.nodes[&at];
         let others = &node.list - &self.voters(node.cluster);

@@ -56,7 +56,8 @@ pub(super) struct Node {
     pub(super) is_enabled: bool,
     /// For a stray: the cluster whose clients have this machine among their endpoints.
     pub(super) mistaken_for: Option<usize>,
-    /// Whether the operator has pinned a stray to the id that `restore` has printed, instead of that cluster's.
+    /// Whether the operator has pinned a stray to the id that `restore` has printed, instead of that
+    /// cluster's.
     pub(super) has_own_pin: bool,
     /// The limit that the node has reached with its present list.
     pub(super) limit: Option<Limit>,

@@ -31,7 +31,8 @@ pub(crate) enum Call {
 
 /// What the clients call.
 pub(crate) struct Target<C: TypeConfig> {
-    /// One node of each group. Calls go to each in turn, except those in a lasting session, which go to the first.
+    /// One node of each group. Calls go to each in turn, except those in a lasting session, which go to the
+    /// first.
     pub(crate) nodes: Vec<Raft<C>>,
     /// Creates the command of an operation from its number.
     pub(crate) command: Box<dyn Fn(u64) -> C::Command + Send + Sync>,
@@ -42,7 +43,8 @@ pub(crate) struct Target<C: TypeConfig> {
 pub(crate) enum Time {
     /// The clients time each call.
     Real,
-    /// The clients advance the paused clock by this much per operation, so that timers have their share of the work.
+    /// The clients advance the paused clock by this much per operation, so that timers have their share of
+    /// the work.
     Virtual(Duration),
 }
 

@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Returns the CPU time of the processes, once they use neither disk nor CPU.
 ///
-/// A process under valgrind must not call it: there, rustix can crash when it reads the auxiliary vector for the clock's rate.
+/// A process under valgrind must not call it: there, rustix can crash when it reads the auxiliary vector for
+/// the clock's rate.
 pub(crate) async fn wait(processes: &[u32]) -> Result<Duration, Failure> {
     wait_for_disk(processes).await?;
     let time_ms = |id| Ok(processor_time_of(id)?.as_millis() as u64);

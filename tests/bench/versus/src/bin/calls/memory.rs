@@ -1,4 +1,5 @@
-//! Starts one group or many, on three nodes or hosts with their logs in memory. They run in virtual time, until their runtime is dropped.
+//! Starts one group or many, on three nodes or hosts with their logs in memory. They run in virtual time,
+//! until their runtime is dropped.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;

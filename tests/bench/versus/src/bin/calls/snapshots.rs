@@ -1,7 +1,8 @@
 //! Measures what the snapshots of a large map cost under load.
 //!
-//! A round writes in slices, until each node has built a snapshot by itself. The slices without a snapshot give the cost of a write.
-//! The rest of the CPU time is that of the snapshots, and is spread over the entries between them.
+//! A round writes in slices, until each node has built a snapshot by itself. The slices without a snapshot
+//! give the cost of a write. The rest of the CPU time is that of the snapshots, and is spread over the
+//! entries between them.
 
 use std::time::{Duration, Instant};
 

@@ -6,17 +6,17 @@
 //! cargo run --profile fast --bin engine -- --batch 1,256 --payload 16
 //! ```
 //!
-//! Both sides do the same work. The leader receives a batch of commands, and every node appends them to an in-memory
-//! log and acknowledges them. Once they commit, every node applies them to a state machine that counts commands and
-//! bytes, and the next batch starts. Each command has its own allocation, as if a client had sent it. The metric is CPU
-//! time per entry for all three nodes together; the thread never blocks.
+//! Both sides do the same work. The leader receives a batch of commands, and every node appends them to an
+//! in-memory log and acknowledges them. Once they commit, every node applies them to a state machine that
+//! counts commands and bytes, and the next batch starts. Each command has its own allocation, as if a client
+//! had sent it. The metric is CPU time per entry for all three nodes together; the thread never blocks.
 //!
-//! raft-rs runs in two modes, and the faster one counts: one `propose` call per command with `batch_append`, or one
-//! message per batch. Its log store takes ownership of entries, unlike the bundled `MemStorage`, which clones them.
-//! Neither side encodes messages.
+//! raft-rs runs in two modes, and the faster one counts: one `propose` call per command with `batch_append`,
+//! or one message per batch. Its log store takes ownership of entries, unlike the bundled `MemStorage`, which
+//! clones them. Neither side encodes messages.
 //!
-//! One bias favours openconsensus: its nodes share one allocation for the entries of a batch. On separate machines each
-//! node would have its own.
+//! One bias favours openconsensus: its nodes share one allocation for the entries of a batch. On separate
+//! machines each node would have its own.
 
 #![forbid(unsafe_code)]
 
@@ -109,7 +109,8 @@ impl Applied {
 
 /// Three nodes, of which the first one leads.
 trait Group {
-    /// Commits a batch of commands: when it returns, every node has stored them and the leader has applied them.
+    /// Commits a batch of commands: when it returns, every node has stored them and the leader has applied
+    /// them.
     fn commit(&mut self, now: Instant, template: &[u8], batch: u64);
 
     /// What each node has applied.

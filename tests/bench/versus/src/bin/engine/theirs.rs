@@ -45,8 +45,8 @@ impl Theirs {
         let node = |id| {
             let config = Config {
                 id,
-                // Matches openconsensus: 30 ms heartbeats, 150 to 300 ms election timeouts, 256 appends of 1 MiB in
-                // flight.
+                // Matches openconsensus: 30 ms heartbeats, 150 to 300 ms election timeouts, 256 appends of 1
+                // MiB in flight.
                 heartbeat_tick: 3,
                 election_tick: 15,
                 max_size_per_msg: 1 << 20,

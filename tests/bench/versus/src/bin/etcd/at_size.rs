@@ -1,4 +1,5 @@
-//! A steady load on a large state: pauses, disk space, bytes written, and the time to restart or replace a node.
+//! A steady load on a large state: pauses, disk space, bytes written, and the time to restart or replace a
+//! node.
 
 mod clients;
 mod nodes;

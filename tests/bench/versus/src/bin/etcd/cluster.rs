@@ -128,8 +128,8 @@ impl Cluster {
         Ok(used)
     }
 
-    /// Waits until the processes have almost stopped writing. A new log preallocates zero-filled segments, a startup
-    /// cost that the benchmark excludes.
+    /// Waits until the processes have almost stopped writing. A new log preallocates zero-filled segments, a
+    /// startup cost that the benchmark excludes.
     pub(crate) async fn wait_until_idle(&self) -> Result<(), Failure> {
         let written = || {
             let ids = self.processes.iter().filter_map(Process::id);

@@ -24,7 +24,8 @@ pub(crate) enum Operation {
     Batch(usize),
     /// Puts that the client merges on one stream. Only with `kv`.
     Stream,
-    /// This many puts per second, whether or not the earlier ones have completed. The clients are only connections.
+    /// This many puts per second, whether or not the earlier ones have completed. The clients are only
+    /// connections.
     Offered(u32),
     /// Linearizable.
     Get,
@@ -46,7 +47,8 @@ enum Transport {
 }
 
 impl Load {
-    /// Warms up for a fifth of `length`, then measures the clients and the servers' resource use for `length`.
+    /// Warms up for a fifth of `length`, then measures the clients and the servers' resource use for
+    /// `length`.
     pub(crate) async fn measure(
         self,
         cluster: &mut Cluster,
@@ -119,7 +121,8 @@ impl Load {
         Ok(latencies)
     }
 
-    /// Starts requests on a fixed schedule. Latency counts from the scheduled time, so a stall shows in every request that it delays.
+    /// Starts requests on a fixed schedule. Latency counts from the scheduled time, so a stall shows in every
+    /// request that it delays.
     async fn offer(
         self,
         transports: &[Transport],

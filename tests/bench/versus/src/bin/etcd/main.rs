@@ -5,9 +5,9 @@
 //! ```
 //!
 //! This program starts both clusters with default settings and with their data under one directory. Except in
-//! [`at_size`], both stay up for the whole run, and one idles while the other is measured. The clients are tasks on one thread of this
-//! process. They send gRPC to the leader, with the same library and number of connections on both sides. The `kv` nodes
-//! run this executable, or the build given with `--kv`.
+//! [`at_size`], both stay up for the whole run, and one idles while the other is measured. The clients are
+//! tasks on one thread of this process. They send gRPC to the leader, with the same library and number of
+//! connections on both sides. The `kv` nodes run this executable, or the build given with `--kv`.
 //!
 //! Without `etcd` on the machine, `kv` is measured alone.
 
@@ -44,8 +44,8 @@ struct Args {
     /// The set of cases
     #[arg(long, value_enum, default_value = "puts")]
     cases: Cases,
-    /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`. With `at-size`, only
-    /// contenders whose name contains one of its comma-separated parts
+    /// Only cases whose name contains this text; an example name is `put, 64 clients, 128 B`. With `at-size`,
+    /// only contenders whose name contains one of its comma-separated parts
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
     /// Only cases with these numbers of clients
@@ -206,7 +206,8 @@ fn measure(
     report.compare(case, &mut contenders)
 }
 
-/// Returns the result of `work`, or an error on SIGINT or SIGTERM so that the children are killed before exit.
+/// Returns the result of `work`, or an error on SIGINT or SIGTERM so that the children are killed before
+/// exit.
 async fn unless_interrupted<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -6,14 +6,14 @@
 //! cargo run --profile fast --bin log_stores -- --batch 1,256 --only wal,raw
 //! ```
 //!
-//! One caller appends a batch of 256-byte entries and waits for the fsync before the next batch, like a Raft node with
-//! one append in flight. Entries are random and distinct, so they are incompressible. Every 100,000 entries the log is
-//! purged down to the last 10,000, as after a snapshot.
+//! One caller appends a batch of 256-byte entries and waits for the fsync before the next batch, like a Raft
+//! node with one append in flight. Entries are random and distinct, so they are incompressible. Every 100,000
+//! entries the log is purged down to the last 10,000, as after a snapshot.
 //!
-//! `raw` shows the limit of the disk. It writes one checksummed frame per batch into a zero-filled file, and fsyncs on
-//! the calling thread. Unlike the other stores, it cannot read, truncate or recover. `raft-engine` runs without
-//! compression, which is faster for such entries. The databases key each entry by its index, and commit one transaction
-//! per batch.
+//! `raw` shows the limit of the disk. It writes one checksummed frame per batch into a zero-filled file, and
+//! fsyncs on the calling thread. Unlike the other stores, it cannot read, truncate or recover. `raft-engine`
+//! runs without compression, which is faster for such entries. The databases key each entry by its index, and
+//! commit one transaction per batch.
 
 #![forbid(unsafe_code)]
 

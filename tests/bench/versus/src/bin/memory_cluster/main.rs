@@ -6,9 +6,9 @@
 //! cargo run --profile fast --bin memory_cluster -- --topology threads --clients 64,4096 --batch 1 --payload 16
 //! ```
 //!
-//! Both sides use a mutex-protected queue as the log, a counting state machine, and direct calls as the network. Both
-//! snapshot every 100,000 entries and retain 10,000, which bounds the log. Rounds are interleaved, and each starts new
-//! nodes.
+//! Both sides use a mutex-protected queue as the log, a counting state machine, and direct calls as the
+//! network. Both snapshot every 100,000 entries and retain 10,000, which bounds the log. Rounds are
+//! interleaved, and each starts new nodes.
 
 mod round;
 

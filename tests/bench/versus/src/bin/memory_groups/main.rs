@@ -1,5 +1,5 @@
-//! Compares Multi-Raft on three in-memory hosts with raft-rs and openraft: the cost of many groups without disk or
-//! network.
+//! Compares Multi-Raft on three in-memory hosts with raft-rs and openraft: the cost of many groups without
+//! disk or network.
 //!
 //! ```sh
 //! cd tests/bench/versus
@@ -7,13 +7,13 @@
 //! cargo run --profile fast --bin memory_groups -- --groups 1000,10000 --only openconsensus,raft-rs
 //! ```
 //!
-//! Each group has three replicas, and each host leads a third of the groups. Everything runs in one process on all
-//! cores. An idle phase first measures the cost of an idle replica. Then closed-loop clients write to the groups
-//! round-robin. A write completes when it is committed and the leader has applied it. At the end every host must have
-//! applied every write.
+//! Each group has three replicas, and each host leads a third of the groups. Everything runs in one process
+//! on all cores. An idle phase first measures the cost of an idle replica. Then closed-loop clients write to
+//! the groups round-robin. A write completes when it is committed and the leader has applied it. At the end
+//! every host must have applied every write.
 //!
-//! Election timeouts are 500 ms, but 2 s for openraft. All contenders use in-memory logs without compaction, and counting
-//! state machines. Messages share command bytes and are not encoded.
+//! Election timeouts are 500 ms, but 2 s for openraft. All contenders use in-memory logs without compaction,
+//! and counting state machines. Messages share command bytes and are not encoded.
 
 #![forbid(unsafe_code)]
 
@@ -113,7 +113,8 @@ trait Hosts: Sized {
     /// The leader of a group.
     type Leader: Client;
 
-    /// Starts the hosts on the current runtime. Returns once every group has a leader and, if supported, has quiesced.
+    /// Starts the hosts on the current runtime. Returns once every group has a leader and, if supported, has
+    /// quiesced.
     fn start(groups: u64) -> impl Future<Output = Result<Self, Failure>>;
 
     fn leaders(&self) -> Vec<Self::Leader>;
@@ -172,8 +173,8 @@ fn round<H: Hosts>(groups: u64, work: Work, duration: Duration) -> Result<Sample
         .with("idle_cpu_percent", 100.0 * idle.processor.as_secs_f64() / idle.wall.as_secs_f64()))
 }
 
-/// Checks that no contender gains speed by skipping work. Followers may apply the last writes shortly after the
-/// response.
+/// Checks that no contender gains speed by skipping work. Followers may apply the last writes shortly after
+/// the response.
 fn wait_until_applied(hosts: &impl Hosts, wanted: [u64; 3]) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(10);
     while hosts.applied() != wanted {

@@ -1,4 +1,5 @@
-//! Counts the instructions and cache misses of a write, in a simulated cache. Unlike times, they repeat on any machine.
+//! Counts the instructions and cache misses of a write, in a simulated cache. Unlike times, they repeat on
+//! any machine.
 
 use std::process::Stdio;
 use std::sync::Arc;

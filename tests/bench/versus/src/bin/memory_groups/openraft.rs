@@ -1,4 +1,5 @@
-//! openraft groups, as independent clusters. Its Multi-Raft support shares connections, and this benchmark has none.
+//! openraft groups, as independent clusters. Its Multi-Raft support shares connections, and this benchmark
+//! has none.
 
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -8,7 +9,8 @@ use openconsensus_versus::openraft_nodes::Nodes;
 
 use crate::Hosts;
 
-/// A fifth of its election timeout, as for the others. Its groups do not quiesce, so a shorter one would cost it throughput.
+/// A fifth of its election timeout, as for the others. Its groups do not quiesce, so a shorter one would cost
+/// it throughput.
 const HEARTBEAT_INTERVAL_MS: u64 = 400;
 
 /// The number of groups that start concurrently.

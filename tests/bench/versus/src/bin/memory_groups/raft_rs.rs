@@ -1,8 +1,8 @@
-//! Three raft-rs hosts, driven in the usual Multi-Raft way: an event loop owns many nodes, drains their inputs, and
-//! sends one batch of messages to each other host.
+//! Three raft-rs hosts, driven in the usual Multi-Raft way: an event loop owns many nodes, drains their
+//! inputs, and sends one batch of messages to each other host.
 //!
-//! Idle nodes are not ticked. A real application would then need host-level failure detection, which openconsensus
-//! includes. No host fails in this benchmark, so it is omitted.
+//! Idle nodes are not ticked. A real application would then need host-level failure detection, which
+//! openconsensus includes. No host fails in this benchmark, so it is omitted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,7 +52,8 @@ impl Node {
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // Followers learn of a commit from the next append or heartbeat, which saves a third of the messages.
+            // Followers learn of a commit from the next append or heartbeat, which saves a third of the
+            // messages.
             skip_bcast_commit: true,
             ..Config::default()
         };

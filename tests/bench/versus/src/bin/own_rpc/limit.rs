@@ -1,6 +1,8 @@
-//! What a Raft that costs nothing would reach: the same calls, fsyncs and checksums, but no terms, log or timers.
+//! What a Raft that costs nothing would reach: the same calls, fsyncs and checksums, but no terms, log or
+//! timers.
 //!
-//! It knows the number of writers, and gives them one batch. That is best only for small commands on loopback.
+//! It knows the number of writers, and gives them one batch. That is best only for small commands on
+//! loopback.
 
 use std::collections::VecDeque;
 use std::io;

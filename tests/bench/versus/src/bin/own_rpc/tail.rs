@@ -1,4 +1,5 @@
-//! Keeps only the tail of a log in memory, as a real store does. A log that only grew would measure page faults.
+//! Keeps only the tail of a log in memory, as a real store does. A log that only grew would measure page
+//! faults.
 
 use std::collections::VecDeque;
 

@@ -5,11 +5,13 @@
 //! cargo run --profile fast --bin state_stores -- --megabytes 200,2000 --seconds 10
 //! ```
 //!
-//! One caller applies batches of 256 puts straight to the state machine, without a log. A row is an 8-byte key and 992 random bytes.
-//! Each round is a new process, so that its peak memory is its own. It goes through these steps:
+//! One caller applies batches of 256 puts straight to the state machine, without a log. A row is an 8-byte
+//! key and 992 random bytes. Each round is a new process, so that its peak memory is its own. It goes through
+//! these steps:
 //!
 //! 1. It loads the rows in key order, and closes the store.
-//! 2. It overwrites random rows for `--seconds`, and closes the store. Both rates include the closing, which makes the writes durable.
+//! 2. It overwrites random rows for `--seconds`, and closes the store. Both rates include the closing, which
+//!    makes the writes durable.
 //! 3. It opens the store, and reads one row.
 //! 4. It reads random rows on one thread for a fifth of `--seconds`, each through a new view.
 //! 5. It builds a snapshot.
@@ -138,7 +140,8 @@ fn round<S: Store>(directory: &Path, rows: u64, duration: Duration) -> Result<Sa
         .with("peak_mib", peak_resident_bytes()? as f64 / f64::from(1 << 20)))
 }
 
-/// Puts `rows` until they or `duration` end, and closes the store. Returns the puts per second and the latencies of the batches.
+/// Puts `rows` until they or `duration` end, and closes the store. Returns the puts per second and the
+/// latencies of the batches.
 fn write<S: Store>(
     directory: &Path,
     mut rows: impl Iterator<Item = Row>,

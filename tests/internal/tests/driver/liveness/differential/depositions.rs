@@ -15,7 +15,8 @@ pub(super) struct Depositions {
     disturbed: BTreeSet<(GroupId, u64)>,
     /// The links between machines that were cut in either direction.
     cuts: BTreeSet<(u64, u64)>,
-    /// The hosts with a stalled log, and when they may notice. Each then transfers one other group, to test its disk.
+    /// The hosts with a stalled log, and when they may notice. Each then transfers one other group, to test
+    /// its disk.
     stalls: Vec<(u64, Duration)>,
     leaders: BTreeMap<GroupId, Arc<RaftMetrics<Counter>>>,
     pub(super) found: Vec<String>,

@@ -24,8 +24,8 @@ const RETRY_PAUSE: Duration = ms(100);
 /// How soon patient callers must be served again, once the work of one impatient caller is done.
 const SOON: Duration = ms(3000);
 
-/// Several callers that time out together are a sign of overload. While that lasts, patient callers may be rejected, but
-/// one of their writes must succeed within this time.
+/// Several callers that time out together are a sign of overload. While that lasts, patient callers may be
+/// rejected, but one of their writes must succeed within this time.
 const DURING_OVERLOAD: Duration = ms(60_000);
 
 /// Never returns.
@@ -92,8 +92,8 @@ pub(super) async fn balance(cluster: &Cluster, group: GroupId) {
     }
 }
 
-/// Callers without a timeout keep the state machine busy. If none is rejected, their load fits. Then other callers
-/// send more than can be applied within their timeout, and leave.
+/// Callers without a timeout keep the state machine busy. If none is rejected, their load fits. Then other
+/// callers send more than can be applied within their timeout, and leave.
 pub(super) async fn require_patient_callers_are_served(cluster: &Cluster) -> Verdict {
     let random = &mut cluster.random();
     let Some(node) = cluster.serving(1).filter(|_| random.bool()) else { return Ok(()) };

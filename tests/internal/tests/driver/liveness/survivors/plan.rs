@@ -1,4 +1,5 @@
-//! What a seed draws before its run: the members, their settings, disks and distances, and a load that fits them.
+//! What a seed draws before its run: the members, their settings, disks and distances, and a load that fits
+//! them.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -180,8 +181,8 @@ impl Plan {
         (1..=self.voters).filter(|id| Some(*id) != removed).chain(added).collect()
     }
 
-    /// Whether these machines are a quorum before and after the change, with a full voter, one that `may_campaign`,
-    /// the required zones, and the node that joins.
+    /// Whether these machines are a quorum before and after the change, with a full voter, one that
+    /// `may_campaign`, the required zones, and the node that joins.
     pub(super) fn suffice(
         &self,
         group: GroupId,

@@ -5,8 +5,8 @@ use openconsensus::{HealthFault, Tuning};
 use super::plan::{Plan, SLOW};
 use super::run::{Outcome, run};
 
-/// Without load control, a success counts if it takes at most this part of the timeout. Any change in batching
-/// decides the calls that come closer, even in runs whose window never fills.
+/// Without load control, a success counts if it takes at most this part of the timeout. Any change in
+/// batching decides the calls that come closer, even in runs whose window never fills.
 const TIMELY: f64 = 0.75;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +53,8 @@ fn share_of_no_control(plan: &Plan, outcome: &Outcome) -> Option<f64> {
         return Some(1.0);
     }
     let uncontrolled = run(plan, Tuning { load_control: false, ..Tuning::default() });
-    // A backlog can depose a slow leader that may otherwise stay. That would compare leaders, not load control.
+    // A backlog can depose a slow leader that may otherwise stay. That would compare leaders, not load
+    // control.
     let moved_at = |outcome: &Outcome| outcome.leaders.get(1).map_or(SLOW.end, |(.., since)| *since);
     let is_comparable = !plan.has_slow_leader() || moved_at(outcome) <= moved_at(&uncontrolled) + 1.0;
     is_comparable.then(|| share(outcome, uncontrolled.successes_within(SLOW, TIMELY * plan.timeout)))

@@ -6,7 +6,8 @@ use fastrand::Rng;
 
 use crate::liveness::fleet::Mode;
 
-/// The drawn speeds hold in this period, unless they pass sooner. Otherwise the stores are fast, and the links wide.
+/// The drawn speeds hold in this period, unless they pass sooner. Otherwise the stores are fast, and the
+/// links wide.
 pub(super) const SLOW: Range<f64> = 2.0..62.0;
 
 /// How long a passing fault lasts.
@@ -128,7 +129,8 @@ impl Plan {
         Self { slow_node: Some((one_of(random, &[1, 1, 1, plan.voters]), speed)), ..plan }
     }
 
-    /// One node has thinner links, by any factor. Its load is from a third of their bandwidth to ten times it.
+    /// One node has thinner links, by any factor. Its load is from a third of their bandwidth to ten times
+    /// it.
     pub(super) fn thin_links(random: &mut Rng) -> Self {
         let mut plan = Self::draw(random, 0.02, 0.02);
         let thin = between(random, THIN.start, THIN.end);
@@ -152,7 +154,8 @@ impl Plan {
         Self { is_steady_overload: true, ..plan }
     }
 
-    /// The stores slow down at the site of a few callers, who write in a loop. Those of a distant standby do not.
+    /// The stores slow down at the site of a few callers, who write in a loop. Those of a distant standby do
+    /// not.
     pub(super) fn fast_standby(random: &mut Rng) -> Self {
         let (plan, time) = (Self::draw(random, 0.02, 0.02), between(random, 0.03, 1.0));
         let fast = Speed::default();

@@ -57,8 +57,8 @@ impl<C: TypeConfig> Policy<C> {
         membership.full_voters().filter(|id| speed_of(*id).is_some_and(is_faster)).collect()
     }
 
-    /// Runs at the end of each period. The gain itself must last, or one long call would depose a leader that is
-    /// always a little slower.
+    /// Runs at the end of each period. The gain itself must last, or one long call would depose a leader that
+    /// is always a little slower.
     pub(super) fn time_slowness(&mut self, node: &NodeView<'_, C>) {
         let (is_outpaced, limit) = (self.outpaced_fault(node).is_some(), self.slowness_tolerance(node));
         let Some(Comparison { outpaced_for, timed_at, .. }) = self.speeds.comparison.as_deref_mut() else {

@@ -46,8 +46,8 @@ impl Endpoints {
         .await
     }
 
-    /// Waits until node `number` serves a linearizable read. A service's client would turn to another node, so
-    /// there it waits until the node has applied what the leader has.
+    /// Waits until node `number` serves a linearizable read. A service's client would turn to another node,
+    /// so there it waits until the node has applied what the leader has.
     pub(super) async fn until_caught_up(&self, number: usize, leader: usize) -> Result<(), Failure> {
         let address = &self.addresses[number];
         if self.service.is_none() {

@@ -47,7 +47,8 @@ impl RaftLogStorage<Types> for Log {
         self.memory.save_vote(vote).await
     }
 
-    /// Returns before the fsync, so that the leader replicates meanwhile, and later appends share the next one.
+    /// Returns before the fsync, so that the leader replicates meanwhile, and later appends share the next
+    /// one.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,

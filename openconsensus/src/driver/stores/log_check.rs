@@ -1,5 +1,5 @@
-//! Notices that a snapshot install has replaced the log, as it does if the snapshot is a copy of a database that
-//! also holds the sender's log and vote.
+//! Notices that a snapshot install has replaced the log, as it does if the snapshot is a copy of a database
+//! that also holds the sender's log and vote.
 //!
 //! A log storage is loaded only once, so this check cannot read the hard state. It reads entries instead, and
 //! compares them with what the node has written. Two empty logs look alike, but then only the hard state is
@@ -56,13 +56,13 @@ impl Extent {
 }
 
 /// Exists while a snapshot is installed.
-pub(crate) struct LogGuard<C: TypeConfig> {
+pub(crate) struct LogCheck<C: TypeConfig> {
     pub(crate) reader: Arc<dyn CatchUp<C>>,
     /// The snapshot's last entry. The sender's log had that or the next one, unless it was empty.
     pub(crate) snapshot: Index,
 }
 
-impl<C: TypeConfig> LogGuard<C> {
+impl<C: TypeConfig> LogCheck<C> {
     /// Fails if the log does not have `extent`. No write may be in flight while the future runs.
     pub(super) fn check(&self, extent: Extent) -> Check {
         let reader = self.reader.clone();

@@ -37,11 +37,11 @@ const GAIN_MIN: f64 = 1.03;
 
 /// An experiment fails once its balance is this many full batches below zero. Its first delays only gather
 /// the callers, so it begins with a loss.
-const CREDIT: f64 = 4.0;
+const DEFICIT_MAX: f64 = 4.0;
 
 /// An experiment has succeeded once its balance reaches this many full batches. The balance grows no further,
 /// so that long delays end soon after the load changes.
-const SURPLUS_MAX: f64 = 32.0;
+const BALANCE_MAX: f64 = 32.0;
 
 /// Each delay that times out lowers the balance by this many full batches, because it raises the tail latency
 /// even if the rate is good.
@@ -51,7 +51,7 @@ const EXPIRY_PENALTY: f64 = 8.0;
 const BATCHES_IN_STEP: u32 = 3;
 
 /// After this many batches, the leader measures the rate without long delays again.
-const TRIAL_MAX: u32 = 2048;
+const EXPERIMENT_BATCHES_MAX: u32 = 2048;
 
 /// How many full batches of callers must write after a failed experiment, before the next. Each further
 /// failure multiplies that by the factor.
@@ -63,8 +63,8 @@ const BACKOFF_MAX: u64 = 65_536;
 /// one so soon.
 const CLEAR_FAILURE: u32 = 16;
 
-pub(super) struct Trials {
-    trial: Option<Trial>,
+pub(super) struct Experiments {
+    experiment: Option<Experiment>,
     /// How many more callers must write before the next experiment.
     wait: u64,
     /// In full batches.
@@ -77,11 +77,11 @@ pub(super) struct Trials {
     rate: f64,
 }
 
-struct Trial {
+struct Experiment {
     batches: u32,
-    crowd: u64,
+    full_batch: u64,
     /// The balance: the callers beyond those that [`GAIN_MIN`] asks for.
-    surplus: f64,
+    balance: f64,
     batches_since_miss: u32,
 }
 
@@ -99,10 +99,10 @@ impl Window {
     }
 }
 
-impl Trials {
+impl Experiments {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            trial: None,
+            experiment: None,
             wait: 0,
             backoff: BACKOFF_MIN,
             submitted: now,
@@ -112,13 +112,13 @@ impl Trials {
         }
     }
 
-    pub(super) fn holds_long(&self) -> bool {
-        self.trial.is_some()
+    pub(super) fn delays_long(&self) -> bool {
+        self.experiment.is_some()
     }
 
     /// Whether long delays have gathered all callers into one batch.
     pub(super) fn are_callers_in_step(&self) -> bool {
-        self.trial.as_ref().is_some_and(|trial| BATCHES_IN_STEP <= trial.batches_since_miss)
+        self.experiment.as_ref().is_some_and(|experiment| BATCHES_IN_STEP <= experiment.batches_since_miss)
     }
 
     /// Counts a batch. An experiment begins only if the leader `may_try`.
@@ -135,15 +135,15 @@ impl Trials {
     }
 
     fn judge_batch(&mut self, now: Instant, callers: u64, gap: Duration) {
-        let Some(trial) = &mut self.trial else { return };
-        trial.batches += 1;
-        trial.crowd = trial.crowd.max(callers);
-        let crowd = trial.crowd as f64;
+        let Some(experiment) = &mut self.experiment else { return };
+        experiment.batches += 1;
+        experiment.full_batch = experiment.full_batch.max(callers);
+        let full_batch = experiment.full_batch as f64;
         // One stall of the disk must not end an experiment.
-        trial.surplus += (callers as f64 - GAIN_MIN * self.rate * gap.as_secs_f64()).max(-crowd);
-        if SURPLUS_MAX * crowd <= trial.surplus {
-            (trial.surplus, self.backoff) = (SURPLUS_MAX * crowd, BACKOFF_MIN);
-        } else if trial.surplus < -CREDIT * crowd {
+        experiment.balance += (callers as f64 - GAIN_MIN * self.rate * gap.as_secs_f64()).max(-full_batch);
+        if BALANCE_MAX * full_batch <= experiment.balance {
+            (experiment.balance, self.backoff) = (BALANCE_MAX * full_batch, BACKOFF_MIN);
+        } else if experiment.balance < -DEFICIT_MAX * full_batch {
             self.back_off(now);
         }
     }
@@ -152,8 +152,8 @@ impl Trials {
         let Window { began, batches, callers, busy } = std::mem::replace(&mut self.window, Window::new(now));
         let is_steady = RATE_MIN <= callers as f64 / (now - began).as_secs_f64();
         self.steady_windows = if is_steady { self.steady_windows.saturating_add(1) } else { 0 };
-        if self.holds_long() {
-            self.trial.take_if(|trial| !is_steady || TRIAL_MAX <= trial.batches);
+        if self.delays_long() {
+            self.experiment.take_if(|experiment| !is_steady || EXPERIMENT_BATCHES_MAX <= experiment.batches);
             return;
         }
         // The first window may include the start of the load, and so have too low a rate.
@@ -163,30 +163,31 @@ impl Trials {
         let rate = callers as f64 / busy.as_secs_f64();
         self.rate = if self.steady_windows == 2 { rate } else { self.rate.midpoint(rate) };
         if self.wait == 0 && may_try && BATCH_MIN * batches <= callers {
-            self.trial = Some(Trial { batches: 0, crowd: 1, surplus: 0.0, batches_since_miss: 0 });
+            self.experiment =
+                Some(Experiment { batches: 0, full_batch: 1, balance: 0.0, batches_since_miss: 0 });
         }
     }
 
     /// Call it when the first write after a batch no longer waits.
     pub(super) fn on_released(&mut self, is_miss: bool) {
-        if let Some(trial) = &mut self.trial {
-            trial.batches_since_miss = if is_miss { 0 } else { trial.batches_since_miss + 1 };
+        if let Some(experiment) = &mut self.experiment {
+            experiment.batches_since_miss = if is_miss { 0 } else { experiment.batches_since_miss + 1 };
         }
     }
 
     pub(super) fn on_expired(&mut self) {
-        if let Some(trial) = &mut self.trial {
-            trial.surplus -= EXPIRY_PENALTY * trial.crowd as f64;
+        if let Some(experiment) = &mut self.experiment {
+            experiment.balance -= EXPIRY_PENALTY * experiment.full_batch as f64;
         }
     }
 
     /// Ends long delays for a while.
     pub(super) fn back_off(&mut self, now: Instant) {
-        let Some(trial) = self.trial.take() else { return };
-        if trial.batches <= CLEAR_FAILURE {
+        let Some(experiment) = self.experiment.take() else { return };
+        if experiment.batches <= CLEAR_FAILURE {
             self.backoff = BACKOFF_MAX;
         }
-        self.wait = self.backoff * trial.crowd;
+        self.wait = self.backoff * experiment.full_batch;
         self.backoff = BACKOFF_MAX.min(BACKOFF_FACTOR * self.backoff);
         self.window = Window::new(now);
     }
