@@ -4,6 +4,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::types::prefetch::{Depth, prefetch, prefetch_shared};
 use crate::types::{CodecError, Commands, Entry, Index, LogId, LogTime, Payload, TypeConfig};
 
@@ -303,8 +305,9 @@ impl<C: TypeConfig> Entries<C> {
         let Repr::One(chunk) = self.repr else { return None };
         let mut commands = Commands::default();
         let mut batch = Arc::into_inner(chunk.batch)?;
+        let sizes: SmallVec<u64, 2> = (0..batch.entries.len()).map(|at| batch.bytes_of(at..at + 1)).collect();
         for (position, Entry { payload, .. }) in batch.entries.take().into_iter().enumerate() {
-            let bytes = batch.bytes_of(position..position + 1) - payload.entry_bytes(|_| 0);
+            let bytes = sizes[position] - payload.entry_bytes(|_| 0);
             match payload {
                 Payload::Command(command) => commands.push_sized(bytes, command, None),
                 Payload::InSession(it) => commands.push_sized(bytes, it.command, Some(it.write)),

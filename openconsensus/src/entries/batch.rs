@@ -1,6 +1,7 @@
 //! The shared allocation that `Entries` views point into, and its builder.
 
 use std::ops::{Deref, Range};
+use std::sync::OnceLock;
 
 use crate::types::{Entry, Payload, TypeConfig};
 
@@ -12,8 +13,9 @@ pub(super) struct Batch<C: TypeConfig> {
     pub(super) entries: List<C>,
     /// The sum of [`Entry::size_bytes`].
     pub(super) bytes: u64,
-    /// That sum before each entry but the first, so that no view measures a command again.
-    starts: Vec<u64>,
+    /// That sum before each entry but the first, so that no view measures a command again. If the builder
+    /// has not recorded them, the first partial view measures them.
+    starts: OnceLock<Box<[u64]>>,
     pub(super) has_membership: bool,
     pub(super) encoded: encoded::Cache,
 }
@@ -90,49 +92,80 @@ impl<C: TypeConfig> Deref for List<C> {
 }
 
 impl<C: TypeConfig> Batch<C> {
-    /// A batch whose summary has room for `count` entries.
-    #[inline]
-    fn empty(entries: List<C>, count: usize) -> Self {
-        let starts = if count <= 1 { Vec::new() } else { Vec::with_capacity(count - 1) };
-        Self { entries, bytes: 0, starts, has_membership: false, encoded: encoded::Cache::new() }
-    }
-
     pub(super) fn new(entries: Vec<Entry<C>>) -> Self {
-        let mut batch = Self::empty(List::Many(Vec::new()), entries.len());
-        entries.iter().for_each(|entry| batch.add_to_summary(entry, entry.size_bytes()));
-        batch.entries = entries.into();
-        batch
+        let mut new = NewEntries::of(List::Many(Vec::new()), Some(entries.len()));
+        entries.iter().for_each(|entry| new.add_to_summary(entry, entry.size_bytes()));
+        new.batch.entries = entries.into();
+        new.finish()
     }
 
     /// The size of the entries at `positions`.
     #[inline]
     pub(super) fn bytes_of(&self, positions: Range<usize>) -> u64 {
-        let before = |position: usize| {
-            position.checked_sub(1).map_or(0, |at| self.starts.get(at).copied().unwrap_or(self.bytes))
-        };
-        before(positions.end) - before(positions.start)
+        if positions.len() == self.entries.len() { self.bytes } else { self.bytes_of_part(positions) }
     }
 
-    #[inline]
-    fn add_to_summary(&mut self, entry: &Entry<C>, bytes: u64) {
-        // No entry has the size 0.
-        if 0 < self.bytes {
-            self.starts.push(self.bytes);
-        }
-        self.bytes += bytes;
-        self.has_membership |= matches!(entry.payload, Payload::Membership(_));
+    /// Out of line, so that the callers of the usual case stay small.
+    #[inline(never)]
+    fn bytes_of_part(&self, positions: Range<usize>) -> u64 {
+        let starts = self.starts.get_or_init(|| {
+            let add = |sum: &mut u64, entry: &Entry<C>| {
+                *sum += entry.size_bytes();
+                Some(*sum)
+            };
+            self.entries[..self.entries.len() - 1].iter().scan(0, add).collect()
+        });
+        let before =
+            |position: usize| position.checked_sub(1).map_or(0, |at| *starts.get(at).unwrap_or(&self.bytes));
+        before(positions.end) - before(positions.start)
     }
 }
 
 /// Builds [`Entries`], updating the batch summary as each entry is pushed.
 pub(crate) struct NewEntries<C: TypeConfig> {
     batch: Batch<C>,
+    /// `None` if it records only the total size.
+    starts: Option<Vec<u64>>,
 }
 
 impl<C: TypeConfig> NewEntries<C> {
     #[inline]
     pub(crate) fn with_capacity(capacity: usize) -> Self {
-        Self { batch: Batch::empty(List::with_capacity(capacity), capacity) }
+        Self::recording_sizes_if(true, capacity)
+    }
+
+    /// The sizes take an allocation, which costs a tenth of the time that the engine needs for small commands.
+    #[inline]
+    pub(crate) fn recording_sizes_if(records_sizes: bool, capacity: usize) -> Self {
+        Self::of(List::with_capacity(capacity), records_sizes.then_some(capacity))
+    }
+
+    /// With room for the sizes of `count` entries, if it records them.
+    #[inline]
+    fn of(entries: List<C>, count: Option<usize>) -> Self {
+        let (starts, encoded) = (OnceLock::new(), encoded::Cache::new());
+        Self {
+            batch: Batch { entries, bytes: 0, starts, has_membership: false, encoded },
+            starts: count.map(|count| if count <= 1 { Vec::new() } else { Vec::with_capacity(count - 1) }),
+        }
+    }
+
+    #[inline(always)]
+    fn add_to_summary(&mut self, entry: &Entry<C>, bytes: u64) {
+        // No entry has the size 0.
+        if let Some(starts) = self.starts.as_mut().filter(|_| 0 < self.batch.bytes) {
+            starts.push(self.batch.bytes);
+        }
+        self.batch.bytes += bytes;
+        self.batch.has_membership |= matches!(entry.payload, Payload::Membership(_));
+    }
+
+    #[inline]
+    fn finish(mut self) -> Batch<C> {
+        if let Some(starts) = self.starts.filter(|starts| !starts.is_empty()) {
+            self.batch.starts = starts.into_boxed_slice().into();
+        }
+        self.batch
     }
 
     /// The sum of [`Entry::size_bytes`].
@@ -157,7 +190,7 @@ impl<C: TypeConfig> NewEntries<C> {
     #[inline(always)]
     pub(crate) fn push_next(&mut self, entry: Entry<C>, bytes: u64) {
         debug_assert!(self.batch.entries.last().is_none_or(|it| it.log_id.index + 1 == entry.log_id.index));
-        self.batch.add_to_summary(&entry, bytes);
+        self.add_to_summary(&entry, bytes);
         self.batch.entries.push(entry);
     }
 
@@ -170,7 +203,7 @@ impl<C: TypeConfig> NewEntries<C> {
 
 impl<C: TypeConfig> From<NewEntries<C>> for Entries<C> {
     fn from(new: NewEntries<C>) -> Self {
-        let mut batch = new.batch;
+        let mut batch = new.finish();
         if batch.entries.is_empty() {
             return Self::empty();
         }
@@ -203,6 +236,20 @@ mod tests {
                 assert_eq!(entries, expected, "{count} entries, capacity {capacity}");
                 assert_eq!((bytes, expected.size_bytes()), (entries.size_bytes(), bytes));
             }
+        }
+    }
+
+    #[test]
+    fn part_has_the_same_size_whether_or_not_the_builder_recorded_it() {
+        let [recorded, measured] = [true, false].map(|records_sizes| {
+            let mut new = NewEntries::recording_sizes_if(records_sizes, 4);
+            new.push(Entry::new(LogId::new(1, 1), Payload::Blank));
+            (2..=4).for_each(|index| new.push(entry(index)));
+            Entries::from(new)
+        });
+        for range in (1..=4).flat_map(|start| (start..=5).map(move |end| start..end)) {
+            let expected = recorded.slice(range.clone()).iter().map(Entry::size_bytes).sum::<u64>();
+            assert_eq!([&recorded, &measured].map(|it| it.slice(range.clone()).size_bytes()), [expected; 2]);
         }
     }
 

@@ -28,6 +28,7 @@ pub struct Commands<C: TypeConfig> {
     /// A single command is inline, which saves a write to an idle group an allocation and a cache miss.
     commands: SmallVec<C::Command, 1>,
     /// The [`command_bytes`](TypeConfig::command_bytes) of each, which may take a pass over the command.
+    /// Empty until they are [measured](Self::measure), because a write straight to the engine needs no list.
     sizes: SmallVec<u64, 2>,
     /// The position in `commands` of each command that belongs to a session, in ascending order.
     sessions: Vec<(usize, SessionWrite)>,
@@ -40,9 +41,7 @@ pub struct Commands<C: TypeConfig> {
 
 impl<C: TypeConfig> From<Vec<C::Command>> for Commands<C> {
     fn from(commands: Vec<C::Command>) -> Self {
-        let mut sizes = SmallVec::with_capacity(commands.len());
-        commands.iter().for_each(|command| sizes.push(C::command_bytes(command)));
-        Self { commands: commands.into(), sizes, ..Self::default() }
+        Self { commands: commands.into(), ..Self::default() }
     }
 }
 
@@ -72,21 +71,44 @@ impl<C: TypeConfig> Commands<C> {
 
     /// Adds a command, which may belong to a session.
     pub fn push(&mut self, command: C::Command, write: Option<SessionWrite>) {
-        self.push_sized(C::command_bytes(&command), command, write);
+        if !self.sizes.is_empty() {
+            self.sizes.push(C::command_bytes(&command));
+        }
+        self.push_command(command, write);
     }
 
-    /// The same, given its [`command_bytes`](TypeConfig::command_bytes).
+    /// The same for a measured batch, given the command's [`command_bytes`](TypeConfig::command_bytes).
     #[inline]
     pub(crate) fn push_sized(&mut self, bytes: u64, command: C::Command, write: Option<SessionWrite>) {
+        debug_assert!(self.is_measured());
+        self.sizes.push(bytes);
+        self.push_command(command, write);
+    }
+
+    #[inline(always)]
+    fn push_command(&mut self, command: C::Command, write: Option<SessionWrite>) {
         if let Some(write) = write {
             self.sessions.push((self.commands.len(), write));
         }
         self.commands.push(command);
-        self.sizes.push(bytes);
     }
 
-    /// The [`command_bytes`](TypeConfig::command_bytes) of each command.
+    #[inline]
+    pub(crate) fn is_measured(&self) -> bool {
+        self.sizes.len() == self.commands.len()
+    }
+
+    /// Records the size of each command, unless that is done.
+    #[inline]
+    pub(crate) fn measure(&mut self) {
+        if !self.is_measured() {
+            self.sizes = self.commands.iter().map(C::command_bytes).collect();
+        }
+    }
+
+    /// The [`command_bytes`](TypeConfig::command_bytes) of each command of a measured batch.
     pub(crate) fn sizes(&self) -> &[u64] {
+        assert!(self.is_measured(), "the commands are not measured");
         &self.sizes
     }
 
@@ -144,11 +166,14 @@ impl<C: TypeConfig> Commands<C> {
 
     /// Each command with its size, which a change must keep.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&mut C::Command, u64)> {
+        self.measure();
         self.commands.iter_mut().zip(self.sizes.iter().copied())
     }
 
     /// Moves all commands out of `other`, which keeps its capacity.
     pub(crate) fn append(&mut self, other: &mut Self) {
+        self.measure();
+        other.measure();
         let before = self.commands.len();
         self.sessions.extend(other.sessions.drain(..).map(|(position, write)| (before + position, write)));
         self.commands.append(&mut other.commands);
@@ -162,6 +187,7 @@ impl<C: TypeConfig> Commands<C> {
 
     /// Removes and returns the commands from position `at` on.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
+        self.measure();
         let first = self.sessions.partition_point(|(position, _)| *position < at);
         let sessions =
             self.sessions.split_off(first).into_iter().map(|(position, write)| (position - at, write));
@@ -182,6 +208,7 @@ impl<C: TypeConfig> Commands<C> {
 
     /// Yields each command after its size.
     pub(crate) fn into_sized(mut self) -> impl Iterator<Item = (u64, (C::Command, Option<SessionWrite>))> {
+        self.measure();
         std::mem::take(&mut self.sizes).into_iter().zip(self)
     }
 
@@ -197,7 +224,8 @@ impl<C: TypeConfig> Commands<C> {
                 }
                 _ => Payload::Command(command),
             };
-            let bytes = payload.entry_bytes(|_| sizes[position]);
+            let bytes = payload
+                .entry_bytes(|it| sizes.get(position).copied().unwrap_or_else(|| C::command_bytes(it)));
             take(position, payload, bytes);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
 use openconsensus::Sessions;
@@ -12,7 +13,6 @@ use openconsensus_store_state::{Codec, SendConfig, unsupported};
 
 use crate::deep::Deep;
 use crate::encoding::Encoded;
-use crate::standby::Keeper;
 use crate::state::State;
 
 /// As [`STATE`], for the supplement. Only a state that needs one has this table.
@@ -40,7 +40,7 @@ impl<S: State> Contents<S> {
         self,
         output: impl Write,
         is_wanted: &dyn Fn() -> bool,
-        standby: Option<Keeper<S>>,
+        standby: Option<Sender<Deep<S>>>,
     ) -> io::Result<()> {
         let encoded = Encoded::verified::<S, C>(self.state, standby)?;
         let mut tables = TableWriter::new(output, is_wanted);

@@ -2,6 +2,7 @@
 
 use std::any::type_name;
 use std::io;
+use std::sync::mpsc::Sender;
 
 use openconsensus::{CodecError, MessagePackOptions, TypeConfig, UnknownFields};
 use openconsensus_store_state::{catch_panic, misuse, unsupported};
@@ -9,7 +10,7 @@ use openconsensus_store_state::{catch_panic, misuse, unsupported};
 use crate::deep::{Deep, on_large_stack};
 use crate::difference::{differing_field, print_alike};
 use crate::digest::check_comparable;
-use crate::standby::{Keeper, STATE_BYTES_MIN};
+use crate::standby::STATE_BYTES_MIN;
 use crate::state::{State, Types};
 
 /// The first value of an encoded state.
@@ -66,28 +67,19 @@ pub(crate) struct Encoded {
 }
 
 impl Encoded {
-    /// Fails unless [`decode`](Self::decode) would return the same state. `standby` gets a copy of a large
+    /// Fails unless [`decode`](Self::decode) would return the same state. `standby` gets that of a large
     /// one.
     pub(crate) fn verified<S: State, C: TypeConfig>(
         state: Deep<S>,
-        standby: Option<Keeper<S>>,
+        standby: Option<Sender<Deep<S>>>,
     ) -> io::Result<Self> {
         let verified = on_large_stack(|options| {
             let encoded = catch_panic(|| Self::write::<S, C>(&state, options)).flatten()?;
-            let decoded = match catch_panic(|| encoded.verify::<S, C>(&state, options)).flatten() {
-                Ok(decoded) => Deep::new(decoded),
-                Err(cause) => {
-                    state.drop_here();
-                    return Err(cause);
-                }
-            };
-            let keeper = standby.filter(|_| STATE_BYTES_MIN <= encoded.bytes.len() as u64);
-            let keeps_state = keeper.as_ref().is_some_and(|keeper| !keeper.has_clone);
-            let (kept, freed) = if keeps_state { (state, decoded) } else { (decoded, state) };
-            freed.drop_here();
-            match keeper {
-                Some(keeper) => drop(keeper.sender.send(kept)),
-                None => kept.drop_here(),
+            let decoded = catch_panic(|| encoded.verify::<S, C>(&state, options));
+            state.drop_here();
+            let decoded = decoded.flatten()?;
+            if let Some(standby) = standby.filter(|_| STATE_BYTES_MIN <= encoded.bytes.len() as u64) {
+                drop(standby.send(Deep::new(decoded)));
             }
             Ok(encoded)
         });

@@ -4,10 +4,6 @@
 //! copy that the verification of a snapshot has decoded, and applies later commands to it on other threads,
 //! as a restart would. A clone would not do: it shares each `Arc` with the state, so `apply` could change
 //! that twice.
-//!
-//! Later builds keep that copy, and free the one that they have decoded. A new copy lies in order in memory.
-//! Freeing a million scattered values would lock an arena of glibc's allocator for half a second, and block
-//! the node's threads.
 
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
@@ -35,13 +31,6 @@ const MISSED_BYTES_MARGIN: u64 = 32 << 20;
 /// Produces a copy of the state, on a thread that may block.
 pub(crate) type MakeCopy<S> = Box<dyn FnOnce() -> io::Result<Deep<S>> + Send>;
 
-/// Takes the copy that a build leaves.
-pub(crate) struct Keeper<S> {
-    pub(crate) sender: Sender<Deep<S>>,
-    /// Whether the build has a clone of the state, and not a decoded copy.
-    pub(crate) has_clone: bool,
-}
-
 pub(crate) struct Standby<S, C: SendConfig> {
     source: Source<S>,
     /// The batches that the store has applied since the state of that copy.
@@ -65,9 +54,9 @@ impl<S: State, C: SendConfig<Command = S::Command>> Standby<S, C> {
     }
 
     /// For a state that equals the copy which a build will send.
-    pub(crate) fn of_build(has_clone: bool) -> (Self, Keeper<S>) {
+    pub(crate) fn of_build() -> (Self, Sender<Deep<S>>) {
         let (sender, copy) = mpsc::channel();
-        (Self::of(Source::Decoding(copy)), Keeper { sender, has_clone })
+        (Self::of(Source::Decoding(copy)), sender)
     }
 
     fn of(source: Source<S>) -> Self {

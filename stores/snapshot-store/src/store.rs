@@ -281,19 +281,17 @@ impl<S: State, C: SendConfig<Command = S::Command, Response = S::Response>> Thre
 
     fn capture(&mut self) -> Result<WriteContent, Failure> {
         let rows = self.rows_of_build.take().expect("the build is prepared");
-        let copy = self.standby.take().and_then(Standby::into_copy);
-        let has_clone = copy.is_none();
-        let state: MakeCopy<S> = if let Some(copy) = copy {
-            copy
-        } else {
-            let clone = self.clone_state()?;
-            Box::new(|| Ok(clone))
+        let (state, is_slow): (MakeCopy<S>, _) = match self.standby.take().and_then(Standby::into_copy) {
+            Some(copy) => (copy, true),
+            None => {
+                let clone = self.clone_state()?;
+                (Box::new(|| Ok(clone)), CLONE_TIME_MIN <= self.clone_time.get())
+            }
         };
-        let is_slow = !has_clone || CLONE_TIME_MIN <= self.clone_time.get();
-        let (standby, keeper) = is_slow.then(|| Standby::of_build(has_clone)).unzip();
+        let (standby, sender) = is_slow.then(Standby::of_build).unzip();
         self.standby = standby;
         Ok(Box::new(move |output, is_wanted| {
-            Contents { state: state()?, sessions: rows() }.write::<C>(output, is_wanted, keeper)
+            Contents { state: state()?, sessions: rows() }.write::<C>(output, is_wanted, sender)
         }))
     }
 }

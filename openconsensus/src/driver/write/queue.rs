@@ -223,10 +223,11 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// Queues commands of one caller, at least one. `bytes` is the sum of their [`write_bytes`].
     pub(crate) fn push_many(
         self: &Arc<Self>,
-        commands: Commands<C>,
+        mut commands: Commands<C>,
         bytes: u64,
         mode: EnqueueMode,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
+        commands.measure();
         let state = lock(&self.state);
         self.check_shedding(&state, mode)?;
         let (before, limit) =
@@ -241,10 +242,11 @@ impl<C: TypeConfig> WriteQueue<C> {
     /// Queues one command, whose log id goes to `on_commit` once it is committed.
     pub(crate) fn push_until_committed(
         self: &Arc<Self>,
-        command: Commands<C>,
+        mut command: Commands<C>,
         bytes: u64,
         on_commit: oneshot::Sender<LogId>,
     ) -> Result<ResponseHandle<C>, EnqueueError> {
+        command.measure();
         let state = lock(&self.state);
         self.check_shedding(&state, EnqueueMode::Batch)?;
         self.push_chunk(state, command, bytes, EnqueueMode::Batch, Some(on_commit))

@@ -177,10 +177,12 @@ impl<C: TypeConfig> Context<'_, C> {
     pub(super) fn append(&mut self, commands: Commands<C>) {
         let (term, first, time) = (self.term, self.log.last().index + 1, self.clock.time());
         let (count, bytes_max) = (commands.len(), self.config.tuning.append_bytes_max);
-        let mut batch = NewEntries::with_capacity(count);
+        let is_measured = commands.is_measured();
+        let mut batch = NewEntries::recording_sizes_if(is_measured, count);
         commands.for_each_payload(|position, payload, bytes| {
             if bytes_max < batch.bytes() + bytes && !batch.is_empty() {
-                let full = std::mem::replace(&mut batch, NewEntries::with_capacity(count - position));
+                let next = NewEntries::recording_sizes_if(is_measured, count - position);
+                let full = std::mem::replace(&mut batch, next);
                 self.log.0.append(full.into());
             }
             batch.push_next(
