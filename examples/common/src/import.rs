@@ -28,10 +28,16 @@ use writer::Writer;
 /// Maximum pairs in one call of [`Sink::write`].
 pub const BATCH_LINES_MAX: usize = 10_000;
 
+/// Sorting a smaller file gains little. A pipe is never sorted, because its producer may pause.
+const SORTED_BYTES_MIN: u64 = 8 << 20;
+
 /// The store that an import writes to.
 pub trait Sink: Clone + Send + Sync + 'static {
     /// The keys that the store can hold. Lines with other keys are malformed.
     const KEYS: Keys;
+
+    /// Whether the store is faster if the keys of a large file arrive in order, as a B-tree is.
+    const PREFERS_KEY_ORDER: bool = false;
 
     /// Durably writes the pairs; of two with the same key, the later wins. Concurrent calls have disjoint
     /// keys.
@@ -103,6 +109,7 @@ pub async fn run<S: Sink>(
         line_bytes: args.line_bytes,
         batch_lines: BATCH_LINES_MAX.min(args.batch as usize),
         on_error: args.on_error,
+        sorts: S::PREFERS_KEY_ORDER && source.size_bytes().is_some_and(|bytes| SORTED_BYTES_MIN <= bytes),
     };
     let started = Instant::now();
     let (sender, events) = mpsc::channel(1);

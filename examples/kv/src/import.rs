@@ -50,6 +50,7 @@ struct Cluster(Client);
 
 impl Sink for Cluster {
     const KEYS: Keys = Keys::Text;
+    const PREFERS_KEY_ORDER: bool = true;
 
     async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
         let puts = pairs

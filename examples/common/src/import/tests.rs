@@ -21,6 +21,7 @@ const TSV: Reading = Reading {
     line_bytes: LINE_BYTES_MAX,
     batch_lines: 2,
     on_error: OnError::Stop,
+    sorts: false,
 };
 const RAW: Reading = Reading { dialect: Dialect { raw: true, ..UNDECIDED }, ..TSV };
 const ESCAPED: Reading = Reading { dialect: Dialect { escaped: true, ..UNDECIDED }, ..TSV };
@@ -279,7 +280,7 @@ fn the_lines_before_an_error_are_imported() {
     );
 }
 
-/// Rejects more than three pairs at once, and is unavailable for the key `down`.
+/// Rejects more than three pairs at once and the key `bad`, and is unavailable for the key `down`.
 #[derive(Clone, Default)]
 struct Memory(Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>);
 
@@ -290,7 +291,7 @@ impl Sink for Memory {
         if pairs.iter().any(|(key, _)| key == b"down") {
             return Err(Failure { exit: Exit::Unavailable, text: "no leader".into() });
         }
-        if 3 < pairs.len() {
+        if 3 < pairs.len() || pairs.iter().any(|(key, _)| key == b"bad") {
             return Err(Failure::refused("too large"));
         }
         self.0.lock().unwrap().extend(pairs);
@@ -378,9 +379,34 @@ fn export_replaces_content_only_if_told_to() {
 #[tokio::test]
 async fn a_failed_write_ends_an_import_whose_input_is_idle() {
     let (sender, events) = mpsc::channel(1);
-    let batch = batches::Batch { pairs: vec![(7, (b"down".into(), Vec::new()))], bytes: 4 };
+    let batch =
+        batches::Batch { pairs: vec![(7, (b"down".into(), Vec::new()))], bytes: 4, first_deferred: None };
     sender.try_send(Event::Batch(batch)).unwrap();
     let import = Writer::new(Memory::default(), 8, OnError::Continue, Progress::hidden()).run(events);
     let (_, result) = tokio::time::timeout(std::time::Duration::from_secs(30), import).await.unwrap();
     assert_eq!(result, Err(Failure { exit: Exit::Unavailable, text: "stopped at line 7: no leader".into() }));
+}
+
+/// Imports `input` in sorted batches of two lines. Returns the pairs and the failure.
+async fn import_sorted(input: &'static str, in_flight: usize) -> (String, String) {
+    let (sink, (sender, events)) = (Memory::default(), mpsc::channel(1));
+    std::thread::spawn(move || read_batches(input.as_bytes(), Reading { sorts: true, ..TSV }, &sender));
+    let (_, result) =
+        Writer::new(sink.clone(), in_flight, OnError::Stop, Progress::hidden()).run(events).await;
+    let pairs = Vec::from_iter(sink.0.lock().unwrap().iter().map(|(key, value)| [&key[..], value].concat()));
+    (String::from_utf8(pairs.join(&b' ')).unwrap(), result.err().map_or_default(|failure| failure.text))
+}
+
+#[tokio::test]
+async fn sorted_import_keeps_the_last_line_of_a_key_and_the_lines_before_a_failure() {
+    assert_eq!(read(&b"d\t1\nc\t2\nb\t3\na\t4"[..], Reading { sorts: true, ..TSV }), ["b=3 a=4", "d=1 c=2"]);
+    for in_flight in [1, 8] {
+        let (pairs, failure) = import_sorted("k\t1\nz\t2\nk\t3\na\t4\nk\t5\nk\t6", in_flight).await;
+        assert_eq!((&*pairs, &*failure), ("a4 k6 z2", ""));
+        let (pairs, failure) = import_sorted("z\t1\ny\t2\nx\t3\nw\t4\nv\t5\nbad\t6\nu\t7", in_flight).await;
+        assert!(pairs.ends_with("v5 w4 x3 y2 z1"), "{pairs}");
+        assert_eq!(failure, "stopped, because line 6 was rejected");
+    }
+    let (pairs, failure) = import_sorted("a\t1\nz\t2\nb\t3\ny\t4\ndown\t5\ne\t6", 1).await;
+    assert_eq!((&*pairs, &*failure), ("a1 b3", "stopped at line 2: no leader"));
 }

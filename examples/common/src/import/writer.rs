@@ -23,8 +23,17 @@ pub(super) struct Writer<S> {
     /// The [`weight`] in flight.
     weight: usize,
     weight_max: usize,
-    /// The failure with the lowest line number. No earlier line is left to import.
-    failure: Option<(u64, Failure)>,
+    /// The failure with the lowest line number.
+    failure: Option<(u64, Stop)>,
+    /// The first line that has been read and not sent.
+    first_unsent: Option<u64>,
+}
+
+/// Why the import stops at a line.
+enum Stop {
+    Rejected,
+    Unwritten(Failure),
+    Other(Failure),
 }
 
 /// The outcome of a batch.
@@ -32,17 +41,28 @@ struct Written {
     batch: Batch,
     acknowledged: u64,
     rejected: Vec<(u64, String)>,
-    failure: Option<(u64, Failure)>,
+    failure: Option<(u64, Stop)>,
 }
 
 impl<S: Sink> Writer<S> {
     pub(super) fn new(sink: S, weight_max: usize, on_error: OnError, progress: Progress) -> Self {
-        let (summary, in_flight, keys) = Default::default();
-        Self { sink, on_error, progress, summary, in_flight, keys, weight: 0, weight_max, failure: None }
+        let (summary, in_flight, keys, failure, first_unsent) = Default::default();
+        Self {
+            sink,
+            on_error,
+            progress,
+            summary,
+            in_flight,
+            keys,
+            weight: 0,
+            weight_max,
+            failure,
+            first_unsent,
+        }
     }
 
     pub(super) async fn run(mut self, mut events: Receiver<Event>) -> (Summary, Result<()>) {
-        while self.failure.is_none() {
+        while self.continues() {
             tokio::select! {
                 biased;
                 // A failure must end the import even if its input is idle.
@@ -56,7 +76,23 @@ impl<S: Sink> Writer<S> {
         while let Some(written) = self.in_flight.join_next().await {
             self.record(written);
         }
-        (self.summary, self.failure.map_or(Ok(()), |(_, failure)| Err(failure)))
+        let failure = self.failure.map(|(line, stop)| match stop {
+            Stop::Rejected => Failure::refused(format!("stopped, because line {line} was rejected")),
+            Stop::Unwritten(Failure { exit, text }) => {
+                // No earlier line is left to import.
+                let line = self.first_unsent.map_or(line, |unsent| unsent.min(line));
+                Failure { exit, text: format!("stopped at line {line}: {text}") }
+            }
+            Stop::Other(failure) => failure,
+        });
+        (self.summary, failure.map_or(Ok(()), Err))
+    }
+
+    /// The lines before a rejected one are imported, even if sorting has moved them behind it.
+    fn continues(&self) -> bool {
+        self.failure.as_ref().is_none_or(|(line, stop)| {
+            matches!(stop, Stop::Rejected) && self.first_unsent.is_some_and(|unsent| unsent < *line)
+        })
     }
 
     async fn handle(&mut self, event: Event) {
@@ -67,19 +103,24 @@ impl<S: Sink> Writer<S> {
                 self.progress.say(&format!("line {line}: malformed: {reason}"));
             }
             Event::Failed { line, reason } => {
-                self.fail(line, Failure::negative(format!("cannot read line {line}: {reason}")));
+                self.fail(line, Stop::Other(Failure::negative(format!("cannot read line {line}: {reason}"))));
             }
         }
     }
 
-    async fn start(&mut self, batch: Batch) {
+    async fn start(&mut self, mut batch: Batch) {
+        self.first_unsent = batch.first_line();
         while (self.weight_max < self.weight + weight(&batch)
             || keys(&batch).any(|key| self.keys.contains(key)))
             && let Some(written) = self.in_flight.join_next().await
         {
             self.record(written);
         }
-        if self.failure.is_none() {
+        if self.continues() {
+            self.first_unsent = batch.first_deferred;
+            if let Some((rejected, _)) = &self.failure {
+                batch.pairs.retain(|(line, _)| line < rejected);
+            }
             self.weight += weight(&batch);
             self.keys.extend(keys(&batch).cloned());
             self.in_flight.spawn(write(self.sink.clone(), batch, self.on_error));
@@ -89,7 +130,9 @@ impl<S: Sink> Writer<S> {
     fn record(&mut self, written: Result<Written, JoinError>) {
         let Written { batch, acknowledged, rejected, failure } = match written {
             Ok(written) => written,
-            Err(error) => return self.fail(0, Failure::negative(format!("a batch was not sent: {error}"))),
+            Err(error) => {
+                return self.fail(0, Stop::Other(Failure::negative(format!("a batch was not sent: {error}"))));
+            }
         };
         self.weight -= weight(&batch);
         for key in keys(&batch) {
@@ -107,7 +150,7 @@ impl<S: Sink> Writer<S> {
         }
     }
 
-    fn fail(&mut self, line: u64, failure: Failure) {
+    fn fail(&mut self, line: u64, failure: Stop) {
         if self.failure.as_ref().is_none_or(|(first, _)| line < *first) {
             self.failure = Some((line, failure));
         }
@@ -145,13 +188,10 @@ async fn write(sink: impl Sink, mut batch: Batch, on_error: OnError) -> Written 
             Err(Failure { exit: Exit::Refused, text }) => {
                 rejected.push((line, text));
                 if on_error == OnError::Stop {
-                    failure =
-                        Some((line, Failure::refused(format!("stopped, because line {line} was rejected"))));
+                    failure = Some((line, Stop::Rejected));
                 }
             }
-            Err(Failure { exit, text }) => {
-                failure = Some((line, Failure { exit, text: format!("stopped at line {line}: {text}") }));
-            }
+            Err(error) => failure = Some((line, Stop::Unwritten(error))),
         }
     }
     Written { batch, acknowledged, rejected, failure }

@@ -70,6 +70,7 @@ pub(super) async fn read(path: &Path) -> Result<Input> {
         line_bytes: LINE_BYTES_MAX,
         batch_lines: BATCH_LINES,
         on_error: OnError::Continue,
+        sorts: false,
     };
     let (sender, mut events) = mpsc::channel(16);
     tokio::task::spawn_blocking(move || read_batches(file, reading, &sender));
