@@ -268,6 +268,11 @@ fn batches_are_limited_in_lines_and_bytes() {
 }
 
 #[test]
+fn sorted_batches_keep_their_lines_in_order() {
+    assert_eq!(read(&b"d\t1\nc\t2\nb\t3\na\t4"[..], Reading { sorts: true, ..TSV }), ["b=3 a=4", "d=1 c=2"]);
+}
+
+#[test]
 fn the_lines_before_an_error_are_imported() {
     let (input, error) = (&b"a\t1\nwrong\nb\t2"[..], "malformed 2: there is no tab between key and value");
     assert_eq!(read(input, TSV), ["a=1", error]);
@@ -399,7 +404,6 @@ async fn import_sorted(input: &'static str, in_flight: usize) -> (String, String
 
 #[tokio::test]
 async fn sorted_import_keeps_the_last_line_of_a_key_and_the_lines_before_a_failure() {
-    assert_eq!(read(&b"d\t1\nc\t2\nb\t3\na\t4"[..], Reading { sorts: true, ..TSV }), ["b=3 a=4", "d=1 c=2"]);
     for in_flight in [1, 8] {
         let (pairs, failure) = import_sorted("k\t1\nz\t2\nk\t3\na\t4\nk\t5\nk\t6", in_flight).await;
         assert_eq!((&*pairs, &*failure), ("a4 k6 z2", ""));

@@ -131,8 +131,8 @@ impl<S: Sink> Writer<S> {
         let Written { batch, acknowledged, rejected, failure } = match written {
             Ok(written) => written,
             Err(error) => {
-                return self
-                    .fail(0, Stop::Other(Failure::negative(format!("a batch was not sent: {error}"))));
+                let failure = Failure::negative(format!("a batch was not sent: {error}"));
+                return self.fail(0, Stop::Other(failure));
             }
         };
         self.weight -= weight(&batch);
