@@ -167,20 +167,7 @@ impl<I: Copy + Ord> Situation<'_, I> {
             }
             _ if self.attempt == Attempt::Running => Decision::Stay,
             Trouble::CommitLate { .. } => self.replace_stuck_leader(trouble),
-            Trouble::Witness => {
-                let mut voters = after_witness(self.voters, self.predecessor);
-                // Prefer the voter that has not led for the longest time. The leader that has just failed is
-                // the first to have the whole log, and may not know that its links are too slow.
-                let recency = |id: &I| self.former_leaders.iter().position(|leader| leader == id);
-                let least_recent = voters.iter().map(recency).min().flatten();
-                voters.retain(|id| recency(id) == least_recent);
-                let has_choice =
-                    voters.iter().filter_map(|id| self.condition(*id)).any(|peer| is_willing(&peer));
-                let is_ready =
-                    |peer: PeerStatus| peer.holds == Holds::All && !(has_choice && peer.has_paused_elections);
-                voters.retain(|id| self.condition(*id).is_some_and(is_ready));
-                self.transfer(trouble, voters).unwrap_or(Decision::Stay)
-            }
+            Trouble::Witness => self.replace_witness(),
             Trouble::ApplyLate { delay, applied, fault } => {
                 let is_faster =
                     |peer: &PeerStatus| peer.is_prompt() && millis(2 * peer.health().apply_delay_ms) <= delay;
@@ -225,6 +212,20 @@ impl<I: Copy + Ord> Situation<'_, I> {
                 claimant.map_or(Decision::Stay, |id| Decision::Transfer(trouble, vec![id]))
             }
         }
+    }
+
+    fn replace_witness(&self) -> Decision<I> {
+        let mut voters = after_witness(self.voters, self.predecessor);
+        // Prefer the voter that has not led for the longest time. The leader that has just failed is
+        // the first to have the whole log, and may not know that its links are too slow.
+        let recency = |id: &I| self.former_leaders.iter().position(|leader| leader == id);
+        let least_recent = voters.iter().map(recency).min().flatten();
+        voters.retain(|id| recency(id) == least_recent);
+        let has_choice = voters.iter().filter_map(|id| self.condition(*id)).any(|peer| is_willing(&peer));
+        let is_ready =
+            |peer: PeerStatus| peer.holds == Holds::All && !(has_choice && peer.has_paused_elections);
+        voters.retain(|id| self.condition(*id).is_some_and(is_ready));
+        self.transfer(Trouble::Witness, voters).unwrap_or(Decision::Stay)
     }
 
     /// Any full voter that serves clients does better, even one whose disk is full. One that has declined a
