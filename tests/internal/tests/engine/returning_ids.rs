@@ -2,6 +2,7 @@
 //! member.
 
 use std::assert_matches;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use openconsensus::engine::{Input, Reply};
@@ -109,27 +110,56 @@ fn heartbeat_for_the_former_member_does_not_reach_the_new_store() {
     assert_becomes_voter(&mut cluster, 3);
 }
 
+/// Node 3 has returned, and only it can lead. It needs node 4, which has missed that.
+fn with_missed_return(sees_removal: bool) -> Cluster {
+    let mut cluster = Cluster::empty(Config::default());
+    (1..=5).for_each(|id| place_store(&mut cluster, id, id));
+    initialize(&mut cluster, 1, 70, 1..=5);
+    cluster.isolate(if sees_removal { &[] } else { &[4] });
+    remove_and_wipe(&mut cluster, 3);
+    cluster.isolate(&[4]);
+    add(&mut cluster, 1, 3);
+    assert_becomes_voter(&mut cluster, 3);
+    cluster.isolate(&[5]);
+    cluster.write(1, 7);
+    cluster.settle();
+    cluster.crash(1);
+    cluster.crash(2);
+    cluster.heal();
+    cluster
+}
+
 /// Node 4 addresses its votes to the former store, and if it has seen the removal, sends notices of it.
 #[test]
 fn returned_id_is_elected_by_a_member_that_missed_its_return() {
     for sees_removal in [false, true] {
-        let mut cluster = Cluster::empty(Config::default());
-        (1..=5).for_each(|id| place_store(&mut cluster, id, id));
-        initialize(&mut cluster, 1, 70, 1..=5);
-        cluster.isolate(if sees_removal { &[] } else { &[4] });
-        remove_and_wipe(&mut cluster, 3);
-        cluster.isolate(&[4]);
-        add(&mut cluster, 1, 3);
-        assert_becomes_voter(&mut cluster, 3);
-        cluster.isolate(&[5]);
-        cluster.write(1, 7);
-        cluster.settle();
-        cluster.crash(1);
-        cluster.crash(2);
-        cluster.heal();
+        let mut cluster = with_missed_return(sees_removal);
         cluster.run(10 * ELECTION_TIMEOUT_MS);
         assert_eq!((cluster.leader(), cluster.commands(4)), (Some(3), vec![7]), "{}", cluster.describe());
     }
+}
+
+/// Node 4 asks the leader for its store. The former member still runs, and responds after the new store.
+#[test]
+fn response_of_the_former_member_does_not_discredit_a_returned_leader() {
+    let (mut cluster, response) = (with_missed_return(true), RefCell::new(None));
+    let is_response = |letter: &Letter| {
+        let What::Message(message) = &letter.what else { return false };
+        let is_response = letter.to == 4 && matches!(message.body, Body::IdentityResponse { .. });
+        if is_response && letter.from == 3 {
+            response.replace(Some(message.clone()));
+        }
+        is_response
+    };
+    cluster.run_but(10 * ELECTION_TIMEOUT_MS, is_response);
+    assert_eq!(cluster.commands(4), []);
+    let mut message = response.take().expect("node 4 asks");
+    cluster.receive(4, 3, message.clone());
+    let Body::IdentityResponse { who, .. } = &mut message.body else { unreachable!() };
+    who.store = StoreId::new(3);
+    cluster.receive(4, 3, message);
+    cluster.run_but(10 * ELECTION_TIMEOUT_MS, is_response);
+    assert_eq!((cluster.leader(), cluster.commands(4)), (Some(3), vec![7]), "{}", cluster.describe());
 }
 
 #[test]

@@ -284,7 +284,10 @@ impl<C: TypeConfig> Engine<C> {
         let is_match = |joining: &&mut Joining<C>| Some(joining.id) == request_id;
         let Some(joining) = self.joining.as_deref_mut().filter(is_match) else {
             if request_id == Some(QUERY) {
-                self.returned_leader = Some(Box::new((from, who.store)));
+                // The former member may still run, and respond too.
+                if self.log.committed_membership().membership.store(from) != Some(who.store) {
+                    self.returned_leader = Some(Box::new((from, who.store)));
+                }
             } else if Some(QUERY) < request_id {
                 self.unconfirmed_peers.remove(&from);
             }
