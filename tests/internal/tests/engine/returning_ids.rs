@@ -143,6 +143,8 @@ fn returned_id_is_elected_by_a_member_that_missed_its_return() {
 #[test]
 fn response_of_the_former_member_does_not_discredit_a_returned_leader() {
     let (mut cluster, response) = (with_missed_return(true), RefCell::new(None));
+    // Otherwise node 5 would take over.
+    cluster.cut(4, 5);
     let is_response = |letter: &Letter| {
         let What::Message(message) = &letter.what else { return false };
         let is_response = letter.to == 4 && matches!(message.body, Body::IdentityResponse { .. });
@@ -152,7 +154,7 @@ fn response_of_the_former_member_does_not_discredit_a_returned_leader() {
         is_response
     };
     cluster.run_but(10 * ELECTION_TIMEOUT_MS, is_response);
-    assert_eq!(cluster.commands(4), []);
+    assert!(cluster.commands(4).is_empty());
     let mut message = response.take().expect("node 4 asks");
     cluster.receive(4, 3, message.clone());
     let Body::IdentityResponse { who, .. } = &mut message.body else { unreachable!() };
